@@ -103,7 +103,7 @@ mod protocol;
 mod runtime;
 mod sync;
 mod telemetry;
-#[cfg(all(feature = "tls", feature = "driver"))]
+#[cfg(all(feature = "tls", feature = "network"))]
 mod tls;
 mod url;
 

@@ -22,14 +22,14 @@ use crate::url::Url;
 #[derive(Clone)]
 pub struct TlsOptions {
     /// The trusted certificates. Defaults to the system's trust store.
-    ca_path: Option<String>,
+    pub ca_path: Option<String>,
     /// The client's certificate chain, for mutual TLS.
-    cert_path: Option<String>,
-    key_path: Option<String>,
-    server_name: Option<String>,
+    pub cert_path: Option<String>,
+    pub key_path: Option<String>,
+    pub server_name: Option<String>,
     /// Further names that a server reached by IP address may present.
     ip_aliases: Vec<ServerName<'static>>,
-    skips_verification: bool,
+    pub skips_verification: bool,
 }
 
 impl TlsOptions {

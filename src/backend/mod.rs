@@ -21,7 +21,11 @@ mod ephemeral;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod memory;
+#[cfg(feature = "network")]
+mod net;
 mod options;
+#[cfg(feature = "network")]
+mod policy;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "driver")]

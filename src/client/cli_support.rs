@@ -1,7 +1,7 @@
 //! What the `lockwright` command needs beyond the public API. Exempt from semantic versioning.
 
 pub use crate::duration::{EXPECTED as EXPECTED_DURATION, parse as parse_duration};
-pub use crate::protocol::Feature;
+pub use crate::protocol::{Check, Feature};
 pub use crate::url::clean as clean_url;
 
 use super::Client;
@@ -15,6 +15,13 @@ pub fn backend_name(client: &Client) -> &'static str {
 
 pub fn supports(client: &Client, feature: Feature) -> bool {
     client.session().capabilities().supports(feature)
+}
+
+pub async fn diagnose(client: &Client) -> Result<Vec<Check>, LockError> {
+    Ok(client
+        .session()
+        .with_retry(|backend| backend.diagnose())
+        .await?)
 }
 
 /// Sends a renewal now, and returns the error that the watchdog would only log.

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::capabilities::{Capabilities, Feature};
+use super::check::Check;
 use super::error::Result;
 use super::inspect::LockInfo;
 use super::reply::{Event, Reply};
@@ -96,6 +97,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Collects diagnostics from each server.
     async fn server_info(&self) -> Result<Vec<ServerInfo>> {
+        Ok(Vec::new())
+    }
+
+    /// Checks the server's version, durability settings and permissions. Redis servers are checked
+    /// from their [`server_info`](Self::server_info) instead.
+    async fn diagnose(&self) -> Result<Vec<Check>> {
         Ok(Vec::new())
     }
 

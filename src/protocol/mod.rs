@@ -13,6 +13,7 @@
 
 mod backend;
 mod capabilities;
+mod check;
 pub mod codec;
 mod error;
 mod inspect;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 pub use backend::{Backend, BackendHandle, FencedWrite, ServerInfo};
 pub use capabilities::{Capabilities, Feature};
+pub use check::Check;
 pub use error::{BackendError, Result};
 pub use inspect::{LockInfo, TicketInfo, matches_pattern};
 pub use reply::{Event, Grant, Reply};

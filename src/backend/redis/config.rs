@@ -18,6 +18,10 @@ use crate::url::{HostPort, Password, Url, fixed_password};
 /// How long a server may go without replying, not counting network latency.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The time allowed for opening a connection, and again for authenticating and subscribing. Each
+/// phase takes up to four round trips.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub const DEFAULT_PORT: u16 = 6379;
 const DEFAULT_SENTINEL_PORT: u16 = 26379;
 

@@ -18,8 +18,9 @@ use tokio::sync::{broadcast, oneshot, watch};
 use tokio::task::{AbortHandle, unconstrained};
 use tokio::time::timeout;
 
-use super::net::{CONNECT_TIMEOUT, resolve};
 use super::pubsub::{Message, subscribe_command};
+use crate::backend::net::resolve;
+use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::{Address, ServerConfig};
 
 /// How many unread messages are buffered. An overflow is handled like a lost connection.

@@ -13,14 +13,14 @@
 #[cfg(feature = "fred")]
 #[cfg_attr(feature = "redis", allow(dead_code))]
 mod fred;
-mod net;
+
 mod pubsub;
 #[cfg(feature = "redis")]
 mod redis;
 
 #[cfg(not(feature = "redis"))]
 pub use self::fred::{Driver, Subscription};
-pub use self::net::CONNECT_TIMEOUT;
 pub use self::pubsub::Message;
 #[cfg(feature = "redis")]
 pub use self::redis::{Driver, Subscription};
+pub use super::config::CONNECT_TIMEOUT;

@@ -15,8 +15,9 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle, unconstrained};
 use tokio::time::timeout;
 
-use super::net::{CONNECT_TIMEOUT, resolve};
 use super::pubsub::{Message, subscribe_command};
+use crate::backend::net::resolve;
+use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::{Address, ServerConfig};
 use crate::url::HostPort;
 

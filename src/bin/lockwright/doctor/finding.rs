@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use lockwright::cli_support::Check;
 use serde::Serialize;
 
 use crate::output::escape_controls;
@@ -42,6 +43,16 @@ impl Finding {
             ok: status != Status::Failure,
             status,
             text,
+        }
+    }
+}
+
+impl From<Check> for Finding {
+    fn from(check: Check) -> Self {
+        match check {
+            Check::Passed(text) => Self::pass(text),
+            Check::Warning(text) => Self::warn(text),
+            Check::Failed(text) => Self::fail(text),
         }
     }
 }

@@ -4,10 +4,11 @@
 //! An operation is reported as working only after it has run. Checks use only names that start
 //! with `lockwright-doctor`, so they are safe on a live backend. Start reading at [`execute`].
 
-use lockwright::Client;
+use lockwright::{Client, cli_support};
 
 use crate::exit::{self, Result};
 use crate::output::{self, Format};
+use finding::Finding;
 use probe::Probe;
 
 mod finding;
@@ -25,6 +26,10 @@ pub async fn execute(url: &str, format: Format) -> Result<exit::Code> {
         findings.push(latency::check(Probe::new(&holder, &other)).await);
     }
     findings.extend(server::check(&holder).await);
+    match cli_support::diagnose(&holder).await {
+        Ok(checks) => findings.extend(checks.into_iter().map(Finding::from)),
+        Err(error) => findings.push(Finding::fail(format!("configuration: {error}"))),
+    }
 
     match format {
         Format::Json => output::json(&findings),

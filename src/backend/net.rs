@@ -1,19 +1,14 @@
-//! Host name resolution for both drivers.
+//! Host name resolution that neither delays process exit nor waits for an unreachable address.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread;
-use std::time::Duration;
 
 use futures_util::future::select_ok;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use crate::url::HostPort;
-
-/// The time allowed for opening a connection, and again for authenticating and subscribing. Each
-/// phase takes up to four round trips.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Resolves a host. If it has several addresses, returns the first that accepts a connection.
 pub async fn resolve(address: &HostPort) -> io::Result<SocketAddr> {
@@ -54,6 +49,7 @@ async fn first_reachable(candidates: &[SocketAddr]) -> io::Result<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+    use std::time::Duration;
 
     use tokio::net::TcpSocket;
     use tokio::time::timeout;
@@ -93,7 +89,7 @@ mod tests {
             backlog.push(stream.unwrap());
         }
 
-        let chosen = timeout(CONNECT_TIMEOUT, first_reachable(&addresses))
+        let chosen = timeout(Duration::from_secs(5), first_reachable(&addresses))
             .await
             .expect("an unresponsive address should not delay the others");
         assert_eq!(chosen.unwrap(), addresses[2]);
