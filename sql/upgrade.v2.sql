@@ -29,13 +29,13 @@ BEGIN
             -- Only functions that this transaction wrote, as it did lock_v1.
             AND xmin = (SELECT xmin FROM pg_proc WHERE oid = 'lockwright.lock_v1'::regproc)
     LOOP
-        EXECUTE format('ALTER FUNCTION %s OWNER TO %s', added, original.proowner::regrole);
-        EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', added);
+        EXECUTE format('ALTER ROUTINE %s OWNER TO %s', added, original.proowner::regrole);
+        EXECUTE format('REVOKE ALL ON ROUTINE %s FROM PUBLIC', added);
         FOR role_name IN
             SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
             FROM aclexplode(original.acl)
         LOOP
-            EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %s', added, role_name);
+            EXECUTE format('GRANT EXECUTE ON ROUTINE %s TO %s', added, role_name);
         END LOOP;
     END LOOP;
 END $$;

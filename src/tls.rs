@@ -19,7 +19,7 @@ use crate::error::ConnectError;
 use crate::url::Url;
 
 /// The TLS options of a URL. All paths refer to PEM files.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct TlsOptions {
     /// The trusted certificates. Defaults to the system's trust store.
     pub ca_path: Option<String>,
@@ -30,6 +30,8 @@ pub struct TlsOptions {
     /// Further names that a server reached by IP address may present.
     ip_aliases: Vec<ServerName<'static>>,
     pub skips_verification: bool,
+    /// Verifies only the certificate chain, as the `verify-ca` mode of SQL databases does.
+    pub skips_name_check: bool,
 }
 
 impl TlsOptions {
@@ -42,6 +44,7 @@ impl TlsOptions {
             server_name: url.take_option("tls_name"),
             ip_aliases: Vec::new(),
             skips_verification: take_skip_verify(url)?,
+            skips_name_check: false,
         };
         if let Some(name) = options.server_name.as_deref()
             && ServerName::try_from(name).is_err()
@@ -146,6 +149,7 @@ struct Trust {
     /// The `ca` file. A server certificate that is itself listed here needs neither a trusted
     /// issuer nor a matching name, and may be a CA certificate. It must not have expired.
     pinned: Vec<CertificateDer<'static>>,
+    skips_name_check: bool,
     ip_aliases: Vec<ServerName<'static>>,
 }
 
@@ -167,6 +171,7 @@ impl Trust {
             roots,
             pinned,
             ip_aliases: options.ip_aliases.clone(),
+            skips_name_check: options.skips_name_check,
         })
     }
 
@@ -205,6 +210,7 @@ impl ServerCertVerifier for Verifier {
             // WebPKI checks the validity period before it reports either error.
             Ok(()) | Err(Error::InvalidCertificate(Other(_) | UnknownIssuer))
                 if trust.pinned.contains(end_entity) => {}
+            Ok(()) if trust.skips_name_check => {}
             Ok(()) => trust.verify_name(&certificate, name)?,
             Err(error) => return Err(error),
         }

@@ -1,4 +1,10 @@
--- The entry point. sql/README.md describes the rows and the invariants.
+-- Dispatch of one operation. sql/README.md describes the rows and the invariants.
+
+-- Returns the key of the advisory lock that guards a lock's rows. Version 1 uses the same key.
+CREATE OR REPLACE FUNCTION lockwright.mutex_key_v2(name text)
+RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended('lockwright ' || name, 0)
+$$;
 
 -- Serializes all operations on one lock until the transaction ends.
 CREATE OR REPLACE FUNCTION lockwright.serialize_v2(name text)
@@ -10,7 +16,7 @@ BEGIN
             '(set default_transaction_isolation for its role)',
             current_setting('transaction_isolation');
     END IF;
-    PERFORM pg_advisory_xact_lock(hashtextextended('lockwright ' || name, 0));
+    PERFORM pg_advisory_xact_lock(lockwright.mutex_key_v2(name));
 END $$;
 
 -- Executes one operation. The operations and replies are those of docs/protocol.md.

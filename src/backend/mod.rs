@@ -149,7 +149,7 @@ impl BackendKind {
                 redisson::open(&mut url, options, topology, transport)
             }
             #[cfg(feature = "postgres")]
-            Self::Postgres => postgres::open(&url, options),
+            Self::Postgres => postgres::open(&mut url, options),
             #[cfg(feature = "etcd")]
             Self::Etcd => etcd::open(&url, options),
             #[cfg(feature = "zookeeper")]

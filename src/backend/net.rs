@@ -11,13 +11,20 @@ use tokio::sync::oneshot;
 use crate::url::HostPort;
 
 /// Resolves a host. If it has several addresses, returns the first that accepts a connection.
+#[cfg_attr(not(feature = "driver"), allow(dead_code))]
 pub async fn resolve(address: &HostPort) -> io::Result<SocketAddr> {
+    first_reachable(&resolve_all(address).await?).await
+}
+
+/// Returns all addresses of a host.
+pub async fn resolve_all(address: &HostPort) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = address.host.parse() {
-        return Ok(SocketAddr::new(ip, address.port));
+        return Ok(vec![SocketAddr::new(ip, address.port)]);
     }
     let query = (address.host.clone(), address.port);
-    let candidates = run_detached(move || query.to_socket_addrs()).await?;
-    first_reachable(candidates.as_slice()).await
+    Ok(run_detached(move || query.to_socket_addrs())
+        .await?
+        .collect())
 }
 
 /// Runs a blocking call on its own thread. A runtime waits for its blocking pool when it shuts

@@ -133,6 +133,34 @@ impl Url {
         })
     }
 
+    /// Like [`Url::take_option`], for an option with a fixed set of values.
+    #[cfg(feature = "postgres")]
+    pub fn take_choice<T: Copy>(
+        &mut self,
+        name: &str,
+        choices: &[(&str, T)],
+    ) -> Result<Option<T>, ConnectError> {
+        let Some(text) = self.take_option(name) else {
+            return Ok(None);
+        };
+        let choice = choices.iter().find(|(label, _)| *label == text);
+        choice.map(|&(_, value)| Some(value)).ok_or_else(|| {
+            let labels: Vec<_> = choices.iter().map(|&(label, _)| label).collect();
+            ConnectError::invalid(format!(
+                "invalid URL option `{name}`: expected {}",
+                labels.join(" or ")
+            ))
+        })
+    }
+
+    /// Returns whether any of the TLS options that all backends share has not been consumed.
+    #[cfg(feature = "postgres")]
+    pub fn has_tls_options(&self) -> bool {
+        self.options
+            .iter()
+            .any(|option| TLS_OPTIONS.contains(&option.name.as_str()))
+    }
+
     /// Fails if any option has not been consumed.
     pub fn reject_unused_options(&self) -> Result<(), ConnectError> {
         let Some(QueryOption { position, name, .. }) = self.options.first() else {

@@ -1,39 +1,124 @@
-//! The connection settings, parsed from a URL.
+//! The connection settings, parsed from a libpq URL.
 
-use tokio_postgres::Config;
-use tokio_postgres::config::{LoadBalanceHosts, TargetSessionAttrs};
+use std::time::Duration;
 
+use tokio_postgres::config::ChannelBinding;
+
+use super::encryption::Encryption;
 use crate::backend::options::BackendOptions;
+use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::url::{HostPort, Url};
+use crate::url::{HostPort, Password, Url, fixed_password};
 
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_USER: &str = "postgres";
 
-/// Returns all settings except the password, which is fetched for each connection.
-pub fn from_url(url: &Url, options: &BackendOptions) -> Result<Config, ConnectError> {
-    let mut config = Config::new();
-    for host in &url.hosts {
-        let HostPort { host, port } = HostPort::parse(host, DEFAULT_PORT)?;
-        config.host(&host).port(port);
+pub struct Config {
+    pub hosts: Vec<HostPort>,
+    /// The parameters of the startup handshake, except for the password and TLS.
+    pub startup: tokio_postgres::Config,
+    pub password: Option<Password>,
+    pub encryption: Encryption,
+    pub policy: ConnectionPolicy,
+    pub client_id: String,
+}
+
+impl Config {
+    pub fn from_url(url: &mut Url, options: &BackendOptions) -> Result<Self, ConnectError> {
+        let hosts: Vec<_> = url
+            .hosts
+            .iter()
+            .map(|host| HostPort::parse(host, DEFAULT_PORT))
+            .collect::<Result<_, _>>()?;
+        if hosts.is_empty() || url.path.len() != 1 {
+            return Err(ConnectError::invalid(
+                "invalid PostgreSQL URL: expected postgres://user:password@host/database",
+            ));
+        }
+        if options.replicas > 0 {
+            return Err(ConnectError::invalid(
+                "the PostgreSQL backend does not support `replicas` \
+                 (set synchronous_standby_names on the server)",
+            ));
+        }
+        let mut policy = ConnectionPolicy::for_lease(options.lease);
+        if let Some(limit) = take_connect_timeout(url)? {
+            policy.connect_timeout = limit;
+        }
+        take_redundant_options(url)?;
+        let startup = take_startup_options(url, &options.client_id)?;
+        Ok(Self {
+            hosts,
+            password: options
+                .password
+                .clone()
+                .or(url.take_option("password").map(fixed_password)),
+            encryption: Encryption::from_url(url, startup.get_channel_binding())?,
+            startup,
+            policy,
+            client_id: options.client_id.clone(),
+        })
     }
-    let [database] = &url.path[..] else {
-        return Err(ConnectError::invalid(
-            "invalid PostgreSQL URL: expected postgres://user:password@host/database",
-        ));
-    };
-    if options.replicas > 0 {
-        return Err(ConnectError::invalid(
-            "the PostgreSQL backend does not support `replicas` \
-             (set synchronous_standby_names on the server)",
-        ));
+}
+
+fn take_startup_options(
+    url: &mut Url,
+    client_id: &str,
+) -> Result<tokio_postgres::Config, ConnectError> {
+    let user = url.user.clone().or_else(|| url.take_option("user"));
+    let channel_binding = url.take_choice(
+        "channel_binding",
+        &[
+            ("disable", ChannelBinding::Disable),
+            ("prefer", ChannelBinding::Prefer),
+            ("require", ChannelBinding::Require),
+        ],
+    )?;
+    let mut startup = tokio_postgres::Config::new();
+    startup
+        .dbname(&url.path[0])
+        .user(user.as_deref().unwrap_or(DEFAULT_USER))
+        .application_name(
+            url.take_option("application_name")
+                .as_deref()
+                .unwrap_or(client_id),
+        )
+        .channel_binding(channel_binding.unwrap_or(ChannelBinding::Prefer));
+    if let Some(options) = url.take_option("options") {
+        startup.options(options);
     }
-    config
-        .dbname(database)
-        .user(url.user.as_deref().unwrap_or(DEFAULT_USER))
-        .application_name(&options.client_id)
-        .target_session_attrs(TargetSessionAttrs::ReadWrite)
-        // In a fixed order, a host that hangs would keep every attempt from reaching the primary.
-        .load_balance_hosts(LoadBalanceHosts::Random);
-    Ok(config)
+    Ok(startup)
+}
+
+/// In libpq, 0 means no limit. Here it selects the default, because a hung attempt would otherwise
+/// keep the client from ever reconnecting.
+fn take_connect_timeout(url: &mut Url) -> Result<Option<Duration>, ConnectError> {
+    match url
+        .take_option("connect_timeout")
+        .map(|text| text.parse::<u32>())
+    {
+        None | Some(Ok(0)) => Ok(None),
+        Some(Ok(seconds)) => Ok(Some(Duration::from_secs(seconds.into()))),
+        Some(Err(_)) => Err(ConnectError::invalid(
+            "invalid URL option `connect_timeout`: expected a number of seconds",
+        )),
+    }
+}
+
+/// Accepts the values that allow what the client does anyway.
+fn take_redundant_options(url: &mut Url) -> Result<(), ConnectError> {
+    let options: [(&str, &[&str]); 4] = [
+        ("target_session_attrs", &["any", "read-write", "primary"]),
+        ("gssencmode", &["disable", "prefer"]),
+        ("sslnegotiation", &["postgres"]),
+        // Prisma's switch for unnamed statements.
+        ("pgbouncer", &["true", "false"]),
+    ];
+    for (name, values) in options {
+        url.take_choice(
+            name,
+            &Vec::from_iter(values.iter().map(|&value| (value, ()))),
+        )?;
+    }
+    Ok(())
 }

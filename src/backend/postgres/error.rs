@@ -1,8 +1,10 @@
 //! Classifies driver errors as transient or permanent.
 
 use std::error::Error as _;
+use std::io;
 
 use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
 
 use crate::protocol::BackendError;
 
@@ -14,6 +16,16 @@ const TRANSIENT_CLASSES: &[&str] = &[
     "53", // insufficient resources
     "55", // object not in prerequisite state, such as a lock timeout
     "57", // operator intervention, such as a shutdown
+];
+
+/// PgBouncer reports every failure as a protocol violation, so only the text identifies these.
+const POOLER_REFUSALS: &[&str] = &[
+    "authentication failed",
+    "login rejected",
+    "no such database",
+    "no such user",
+    "SSL required",
+    "unsupported startup parameter",
 ];
 
 pub fn classify(error: Error) -> BackendError {
@@ -32,4 +44,53 @@ pub fn classify(error: Error) -> BackendError {
     } else {
         BackendError::permanent(db_error.message())
     }
+}
+
+/// Like [`classify`], for TLS negotiation and authentication.
+pub fn classify_startup(error: Error) -> BackendError {
+    if let Some(db_error) = error.as_db_error() {
+        let message = db_error.message();
+        if *db_error.code() == SqlState::PROTOCOL_VIOLATION
+            && POOLER_REFUSALS.iter().any(|text| message.contains(text))
+        {
+            return BackendError::permanent(message);
+        }
+        if !cfg!(feature = "tls") && message.ends_with("no encryption") {
+            return BackendError::Permanent(format!(
+                "{message} (for TLS, enable lockwright's `tls` feature)"
+            ));
+        }
+        return classify(error);
+    }
+    let Some(cause) = error.source() else {
+        return classify(error);
+    };
+    // The driver hides the kind of an error, but only a network failure has an I/O cause.
+    match cause.downcast_ref::<io::Error>() {
+        #[cfg(feature = "tls")]
+        Some(cause)
+            if cause
+                .get_ref()
+                .is_some_and(|inner| inner.is::<tokio_rustls::rustls::Error>()) =>
+        {
+            BackendError::Permanent(format!(
+                "TLS: {cause} (check the URL options sslmode, sslrootcert, sslcert and sslkey)"
+            ))
+        }
+        Some(_) => classify(error),
+        None if cause.to_string() == "password missing" => BackendError::permanent(
+            "the server requires a password (put user:password@ before the host in the URL)",
+        ),
+        None => BackendError::Permanent(format!(
+            "{error}: {cause} (check the URL options sslmode and channel_binding against the server's settings)"
+        )),
+    }
+}
+
+/// Returns the error to report when every host or address has failed. A refusal says the most.
+pub fn most_specific(errors: impl IntoIterator<Item = BackendError>) -> BackendError {
+    errors
+        .into_iter()
+        .min_by_key(|error| matches!(error, BackendError::Transient(_)))
+        .unwrap_or_else(|| BackendError::transient("the host has no address"))
 }

@@ -1,19 +1,35 @@
 //! Turns notifications into events.
 
-use super::keys::{Keys, unescape};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::keys::Keys;
 use crate::protocol::{Event, codec};
 
-/// Decodes a `NOTIFY` payload.
-///
-/// A handoff by the version 1 function may be lost in a crash, so the waiter has to confirm it with
-/// a request of its own. This is decided per message rather than by schema version, because a call
-/// of that function can outlast the upgrade.
-pub fn decode(payload: &str, keys: &Keys) -> Option<Event> {
-    match codec::decode_event(&unescape(payload), |key| keys.lock_name(key))? {
-        Event::Granted { lock, ticket, .. } if !is_durable_grant(payload) => {
-            Some(Event::Recheck { lock, ticket })
+#[derive(Clone)]
+pub struct EventSink {
+    pub keys: Keys,
+    pub sender: UnboundedSender<Event>,
+}
+
+impl EventSink {
+    pub fn send(&self, event: Event) {
+        // Fails only while the client is being dropped.
+        let _ = self.sender.send(event);
+    }
+
+    /// Decodes an unescaped `NOTIFY` payload and sends its event.
+    ///
+    /// A handoff by the version 1 function may be lost in a crash, so the waiter has to confirm it
+    /// with a request of its own. This is decided per message rather than by schema version,
+    /// because a call of that function can outlast the upgrade.
+    pub fn forward(&self, payload: &str) {
+        match codec::decode_event(payload, |key| self.keys.lock_name(key)) {
+            Some(Event::Granted { lock, ticket, .. }) if !is_durable_grant(payload) => {
+                self.send(Event::Recheck { lock, ticket });
+            }
+            Some(event) => self.send(event),
+            None => {}
         }
-        event => Some(event),
     }
 }
 

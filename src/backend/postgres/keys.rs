@@ -4,6 +4,7 @@
 const CLIENT_SUFFIX_LEN: usize = 16;
 
 /// The names within one namespace.
+#[derive(Clone)]
 pub struct Keys {
     prefix: String,
 }

@@ -1,17 +1,21 @@
-//! PostgreSQL: tickets are rows, and every operation is one call of a SQL function.
+//! PostgreSQL: tickets are rows, and the locking rules are SQL functions.
 //!
 //! The functions use the same text format as the Redis script, and hand a lock off with `NOTIFY`.
 //! A hold is tied to its lease and not to a database session, so it survives a reconnect. The first
 //! client to connect installs or upgrades the schema. Grants, renewals and fenced writes commit
 //! durably on every schema version, whatever the default of `synchronous_commit`.
 //!
-//! Start with `sql/README.md`, the guide to the locking rules.
+//! Start with `sql/README.md`, the guide to the locking rules. [`connection`] batches requests and
+//! reconnects, and [`maintenance`] runs in the background.
 
 mod config;
 mod connection;
+mod diagnose;
+mod encryption;
 mod error;
 mod events;
 mod keys;
+mod maintenance;
 mod schema;
 
 use std::sync::Arc;
@@ -19,15 +23,19 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use tokio::sync::mpsc::unbounded_channel;
+use tokio::task::JoinHandle;
 
-use self::connection::Connection;
+use self::config::Config;
+use self::connection::{Command, Connection, LockCall};
+use self::events::EventSink;
 use self::keys::Keys;
+use self::maintenance::Maintenance;
 use self::schema::SchemaVersion;
 use super::options::BackendOptions;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Feature, FencedWrite, HANDOFF_LEASE,
-    LockInfo, Operation, Reply, Request, Result, TokenHint, codec,
+    Backend, BackendError, BackendHandle, Capabilities, Check, Feature, FencedWrite, LockInfo,
+    Operation, Reply, Request, Result, TokenHint, codec,
 };
 use crate::url::Url;
 
@@ -57,12 +65,21 @@ const V1_CAPABILITIES: Capabilities = Capabilities {
 };
 
 /// Opens the backend, which connects in the background.
-pub fn open(url: &Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
-    let config = config::from_url(url, options)?;
+pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
+    let config = Config::from_url(url, options)?;
     let (sender, events) = unbounded_channel();
+    let keys = Keys::new(&options.namespace);
+    let sink = EventSink {
+        keys: keys.clone(),
+        sender,
+    };
+    let connection = Arc::new(Connection::open(config, url.hosts.join(","), sink.clone()));
+    let maintenance = Arc::new(Maintenance::new(connection.clone(), sink));
     let backend = Arc::new(PostgresBackend {
-        connection: Connection::open(config, url.hosts.join(","), options, sender),
-        keys: Keys::new(&options.namespace),
+        connection,
+        maintenance_task: tokio::spawn(maintenance.clone().run(options.lease)),
+        maintenance,
+        keys,
         client_id: options.client_id.clone(),
         write_sequence: AtomicU64::new(1),
     });
@@ -70,14 +87,27 @@ pub fn open(url: &Url, options: &BackendOptions) -> Result<BackendHandle, Connec
 }
 
 struct PostgresBackend {
-    connection: Connection,
+    connection: Arc<Connection>,
+    maintenance: Arc<Maintenance>,
+    maintenance_task: JoinHandle<()>,
     keys: Keys,
     client_id: String,
     /// Numbers fenced writes, so that the database can reject one that arrives out of order.
     write_sequence: AtomicU64,
 }
 
+impl Drop for PostgresBackend {
+    fn drop(&mut self) {
+        self.maintenance_task.abort();
+    }
+}
+
 impl PostgresBackend {
+    /// Returns false for the ticket of a kept or detached hold, or of another client.
+    fn is_own_ticket(&self, ticket: &str) -> bool {
+        ticket.split(':').next() == Some(&self.client_id)
+    }
+
     /// Stores a multi-lock's common token, which its owner's re-entries from other clients receive.
     /// The sequence has already issued it, and the renewal that follows makes the write durable.
     async fn raise_token(&self, request: &Request, token: i64) -> Result<()> {
@@ -122,14 +152,14 @@ impl PostgresBackend {
 #[async_trait]
 impl Backend for PostgresBackend {
     fn capabilities(&self) -> Capabilities {
-        match self.connection.schema() {
+        match self.connection.info().map(|info| info.schema) {
             Some(SchemaVersion::V1) => V1_CAPABILITIES,
             _ => CAPABILITIES,
         }
     }
 
     fn is_connected(&self) -> bool {
-        self.connection.is_connected()
+        self.connection.info().is_some()
     }
 
     fn probe(&self) {
@@ -140,30 +170,30 @@ impl Backend for PostgresBackend {
         if let (Some(_), Some(TokenHint::AtLeast(token))) = (&request.owner, request.token_hint) {
             self.raise_token(request, token).await?;
         }
-        let params = [
-            operation.wire_name(),
-            &self.keys.qualify(&request.lock),
-            &request.ticket,
-            &request.permits.to_string(),
-            &request.limit.to_string(),
-            &request.lease.as_millis().to_string(),
-            request.owner_or_ticket(),
-            &HANDOFF_LEASE.as_millis().to_string(),
-        ];
-        let rows = self
-            .connection
-            .query_versioned(SchemaVersion::lock_statement, &params)
-            .await?;
-        match &*rows.concat() {
+        self.maintenance.on_request(operation, &request.ticket);
+        let call = LockCall::new(operation, self.keys.qualify(&request.lock), request);
+        let rows = self.connection.execute(Command::Lock(call)).await?;
+        let reply = match &*rows.concat() {
             "unsupported" => Err(BackendError::permanent(
                 "this operation needs version 2 of the lockwright schema (upgrade it as the schema's owner)",
             )),
             reply => codec::decode_reply(reply, request.lease),
+        }?;
+        if self.is_own_ticket(&request.ticket) {
+            self.maintenance.on_reply(operation, &request.ticket, reply);
         }
+        Ok(reply)
+    }
+
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        diagnose::run(&self.connection).await
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
-        let sql = "SELECT lockwright.inspect_v1($1)";
+        let sql = match self.connection.wait_for_info().await?.schema {
+            SchemaVersion::V1 => "SELECT lockwright.inspect_v1($1)",
+            SchemaVersion::V2 => "SELECT lockwright.inspect_v2($1)",
+        };
         let pattern = self.keys.qualify(pattern);
         let rows = self.connection.query(sql, &[&pattern]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())

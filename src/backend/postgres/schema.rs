@@ -1,8 +1,9 @@
 //! Installs and upgrades the schema, and picks the statements that are safe on each version.
 
+use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Error};
 
+use super::connection::Executor;
 use super::error::classify;
 use crate::protocol::{BackendError, Result};
 use crate::telemetry;
@@ -11,20 +12,23 @@ const INSTALL_V1: &str = include_str!("../../../sql/lock.v1.sql");
 
 const UPGRADE_TO_V2: &str = concat!(
     include_str!("../../../sql/lock/acquire.v2.sql"),
+    include_str!("../../../sql/lock/batch.v2.sql"),
     include_str!("../../../sql/lock/dispatch.v2.sql"),
     include_str!("../../../sql/lock/durability.v2.sql"),
     include_str!("../../../sql/lock/expiry.v2.sql"),
     include_str!("../../../sql/lock/grant.v2.sql"),
+    include_str!("../../../sql/lock/inspect.v2.sql"),
     include_str!("../../../sql/lock/release.v2.sql"),
     include_str!("../../../sql/lock/renew.v2.sql"),
     include_str!("../../../sql/lock/resize.v2.sql"),
+    include_str!("../../../sql/lock/sweep.v2.sql"),
     include_str!("../../../sql/lock/token.v2.sql"),
     include_str!("../../../sql/lock/transfer.v2.sql"),
     include_str!("../../../sql/upgrade.v2.sql"),
 );
 
 /// Returns 0 if the schema is not installed. Reading the catalog needs no privileges.
-const INSTALLED_VERSION: &str = "
+pub const INSTALLED_VERSION: &str = "
     SELECT coalesce(max(substring(proname FROM '^lock_v([0-9]{1,4})$')::int), 0)
     FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
     WHERE nspname = 'lockwright' AND proname LIKE 'lock%'";
@@ -37,49 +41,37 @@ pub enum SchemaVersion {
     V2,
 }
 
-impl SchemaVersion {
-    /// Returns the statement that executes one lock operation.
-    pub fn lock_statement(self) -> &'static str {
-        match self {
-            // `lock_v1` turns `synchronous_commit` off even if it grants the lock, so read the
-            // setting before the call and set it afterwards. `OFFSET 0` enforces that order.
-            // It also lacks `enter`, which is a `try` by an owner that holds the lock.
-            Self::V1 => {
-                "SELECT reply, set_config('synchronous_commit',
-                    CASE setting WHEN 'remote_apply' THEN setting ELSE 'on' END, true)
-                FROM (
-                    SELECT setting, CASE
-                        WHEN $1 IN ('transfer', 'resize') THEN 'unsupported'
-                        WHEN $1 = 'size' THEN 'size ' || $5
-                        WHEN $1 = 'enter' AND NOT EXISTS (
-                            SELECT FROM lockwright.ticket WHERE lock = $2 AND owner = $7
-                                AND token IS NOT NULL AND ends > clock_timestamp()
-                        ) THEN 'busy'
-                        ELSE lockwright.lock_v1(replace($1, 'enter', 'try'),
-                            $2, $3, $4::int, $5::int, $6::int, $7, $8::int)
-                    END AS reply
-                    FROM (SELECT current_setting('synchronous_commit') AS setting OFFSET 0) original
-                    OFFSET 0
-                ) executed"
-            }
-            Self::V2 => {
-                "SELECT lockwright.lock_v2($1, $2, $3, $4::int, $5::int, $6::int, $7, $8::int)"
-            }
-        }
-    }
-}
+/// Executes one lock operation on version 1.
+///
+/// `lock_v1` turns `synchronous_commit` off even if it grants the lock, so this reads the setting
+/// before the call and sets it afterwards. `OFFSET 0` enforces that order. `lock_v1` also lacks
+/// `enter`, which is a `try` by an owner that holds the lock.
+pub const LOCK_V1: &str = "SELECT reply, set_config('synchronous_commit',
+        CASE setting WHEN 'remote_apply' THEN setting ELSE 'on' END, true)
+    FROM (
+        SELECT setting, CASE
+            WHEN $1 IN ('transfer', 'resize') THEN 'unsupported'
+            WHEN $1 = 'size' THEN 'size ' || $5
+            WHEN $1 = 'enter' AND NOT EXISTS (
+                SELECT FROM lockwright.ticket WHERE lock = $2 AND owner = $7
+                    AND token IS NOT NULL AND ends > clock_timestamp()
+            ) THEN 'busy'
+            ELSE lockwright.lock_v1(replace($1, 'enter', 'try'),
+                $2, $3, $4::int, $5::int, $6::int, $7, $8::int)
+        END AS reply
+        FROM (SELECT current_setting('synchronous_commit') AS setting OFFSET 0) original
+        OFFSET 0
+    ) executed";
+
+/// Executes any number of lock operations on version 2.
+pub const LOCK_BATCH_V2: &str = "CALL lockwright.batch_v2($1, NULL)";
 
 /// Brings the schema up to date as far as the role's privileges allow.
-pub async fn prepare(client: &Client) -> Result<SchemaVersion> {
-    let rows = client
-        .query_typed(INSTALLED_VERSION, &[])
-        .await
-        .map_err(classify)?;
-    let installed: i32 = rows.first().map_or(0, |row| row.get(0));
+pub async fn prepare(executor: &Executor, installed: i32) -> Result<SchemaVersion> {
     if installed >= 2 {
         return Ok(SchemaVersion::V2);
     }
-    match migrate(client).await {
+    match migrate(executor).await {
         Ok(()) => Ok(SchemaVersion::V2),
         Err(error) if installed == 0 => Err(installation_error(error)),
         Err(error) => match classify(error) {
@@ -94,7 +86,7 @@ pub async fn prepare(client: &Client) -> Result<SchemaVersion> {
 
 /// Applies the missing versions in one transaction. The advisory lock serializes concurrent
 /// clients, including those that only know version 1.
-async fn migrate(client: &Client) -> Result<(), Error> {
+async fn migrate(executor: &Executor) -> Result<(), Error> {
     let sql = format!(
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
         DO $migrate$ DECLARE installed int; BEGIN
@@ -104,7 +96,7 @@ async fn migrate(client: &Client) -> Result<(), Error> {
             IF installed < 2 THEN EXECUTE $sql${UPGRADE_TO_V2}$sql$; END IF;
         END $migrate$"
     );
-    client.batch_execute(&sql).await
+    executor.script(&sql).await
 }
 
 fn installation_error(error: Error) -> BackendError {

@@ -1,5 +1,9 @@
 //! A PostgreSQL server with a superuser session.
 
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::PathBuf;
+
 use lockwright::Client;
 use tokio_postgres::NoTls;
 use tokio_postgres::types::FromSqlOwned;
@@ -44,7 +48,36 @@ impl Database {
     }
 
     pub async fn unprivileged_client(&self) -> Result<Client> {
-        Ok(Client::connect(self.server.url().replace("postgres@", "app@")).await?)
+        Ok(Client::connect(self.url_as("app")).await?)
+    }
+
+    /// Returns the URL for `user` or `user:password`.
+    pub fn url_as(&self, credentials: &str) -> String {
+        self.server
+            .url()
+            .replace("postgres@", &format!("{credentials}@"))
+    }
+
+    /// Writes a file in the data directory that only the server can read.
+    pub async fn write_file(&self, name: &str, contents: &str) -> Result {
+        let directory = PathBuf::from(self.value::<String>("SHOW data_directory").await?);
+        let path = directory.join(name);
+        fs::write(&path, contents)?;
+        fs::set_permissions(&path, PermissionsExt::from_mode(0o600))?;
+        Ok(chown(path, Some(directory.metadata()?.uid()), None)?)
+    }
+
+    pub async fn restart(&mut self) -> Result {
+        self.server.restart();
+        self.admin = session(&self.server).await?;
+        Ok(())
+    }
+
+    pub async fn connections(&self, application: &str) -> Result<i64> {
+        self.value(&format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE application_name = '{application}'"
+        ))
+        .await
     }
 
     pub async fn execute(&self, sql: &str) -> Result {

@@ -2,10 +2,18 @@
 //!
 //! The submodules test one guarantee each, and share the helpers in [`database`].
 
+mod connecting;
 mod database;
+#[cfg(feature = "cli")]
+mod doctor;
 mod durability;
+mod maintenance;
 mod schema;
+mod stalls;
+#[cfg(feature = "tls")]
+mod tls;
 mod tokens;
+mod transactions;
 mod waiters;
 
 use lockwright::Client;

@@ -1,0 +1,241 @@
+//! Finds the primary among the URL's hosts, and prepares a session on it.
+
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::select_all;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::config::SslMode;
+
+use super::session::{Executor, Session, SessionInfo};
+use super::socket::{Socket, StalledSockets};
+use crate::backend::net;
+use crate::backend::postgres::config::Config;
+use crate::backend::postgres::encryption::Mode;
+use crate::backend::postgres::error::{classify, most_specific};
+use crate::backend::postgres::events::EventSink;
+use crate::backend::postgres::{keys, schema};
+use crate::protocol::{BackendError, Result};
+use crate::sync::MutexExt;
+use crate::url::HostPort;
+
+/// The head start of each host or address over the next one.
+const STAGGER: Duration = Duration::from_millis(100);
+
+/// What a new session needs to know about its server.
+struct ServerStatus {
+    is_read_only: bool,
+    client_port: Option<i32>,
+    installed_version: i32,
+    /// The wait event of this client's statement in an earlier session, if one is still running.
+    blocked_on: Option<String>,
+}
+
+pub struct Connector {
+    pub config: Config,
+    pub events: EventSink,
+    pub has_connected: bool,
+    stalled: StalledSockets,
+}
+
+impl Connector {
+    pub fn new(config: Config, events: EventSink) -> Self {
+        Self {
+            config,
+            events,
+            has_connected: false,
+            stalled: StalledSockets::default(),
+        }
+    }
+
+    /// Retries each host independently until one is ready, so that a hung host delays no other.
+    /// Errors are reported once every host has failed.
+    pub async fn connect(&self, report: impl Fn(BackendError) + Sync) -> (Session, SessionInfo) {
+        let errors = &Mutex::new(vec![None; self.config.hosts.len()]);
+        let report = &report;
+        let attempts = (0..self.config.hosts.len()).map(|index| {
+            Box::pin(async move {
+                stagger(index).await;
+                let mut backoff = self.config.policy.backoff();
+                loop {
+                    match self.try_host(&self.config.hosts[index]).await {
+                        Ok(ready) => return ready,
+                        Err(error) => {
+                            let mut errors = errors.lock_unpoisoned();
+                            errors[index] = Some(error);
+                            if errors.iter().all(Option::is_some) {
+                                report(most_specific(errors.iter().flatten().cloned()));
+                            }
+                        }
+                    }
+                    sleep(backoff.next_delay()).await;
+                }
+            })
+        });
+        select_all(attempts).await.0
+    }
+
+    /// Races whole handshakes, because a name can resolve to both the primary and its standbys.
+    async fn try_host(&self, host: &HostPort) -> Result<(Session, SessionInfo)> {
+        let lookup = async {
+            net::resolve_all(host)
+                .await
+                .map_err(|error| BackendError::Transient(error.to_string()))
+        };
+        let addresses = within(self.config.policy.connect_timeout, lookup).await?;
+        let mut attempts = FuturesUnordered::new();
+        for (index, address) in addresses.into_iter().enumerate() {
+            attempts.push(async move {
+                stagger(index).await;
+                self.try_address(&host.host, address).await
+            });
+        }
+        let mut errors = Vec::new();
+        while let Some(result) = attempts.next().await {
+            match result {
+                Ok(ready) => return Ok(ready),
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(most_specific(errors))
+    }
+
+    async fn try_address(&self, host: &str, address: SocketAddr) -> Result<(Session, SessionInfo)> {
+        let mut session = within(
+            self.config.policy.connect_timeout,
+            self.authenticate(host, address),
+        )
+        .await?;
+        let Session {
+            executor,
+            io,
+            socket,
+        } = &mut session;
+        let prepare = async {
+            let status = self.wait_until_usable(executor).await?;
+            let schema = self
+                .step(schema::prepare(executor, status.installed_version))
+                .await?;
+            let listen = format!("LISTEN \"{}\"", keys::channel(&self.config.client_id));
+            self.step(async { executor.script(&listen).await.map_err(classify) })
+                .await?;
+            Ok::<_, BackendError>(SessionInfo {
+                schema,
+                is_direct: status.client_port == Some(socket.local_port.into()),
+                is_encrypted: socket.is_encrypted(),
+            })
+        };
+        let info = tokio::select! {
+            error = io => return Err(error),
+            info = prepare => info?,
+        };
+        session.socket.mark_established();
+        Ok((session, info))
+    }
+
+    /// Starts a session. Like libpq, `allow` and `prefer` try the other transport if the first fails.
+    async fn authenticate(&self, host: &str, address: SocketAddr) -> Result<Session> {
+        let mode = self.config.encryption.mode;
+        let start = |socket, ssl_mode| {
+            Session::start(socket, host, ssl_mode, &self.config, self.events.clone())
+        };
+        let socket = Socket::connect(address, &self.stalled).await?;
+        let first_socket = socket.state();
+        let ssl_mode = match mode {
+            Mode::Disable | Mode::Allow => SslMode::Disable,
+            Mode::Prefer => SslMode::Prefer,
+            Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
+        };
+        let first_error = match start(socket, ssl_mode).await {
+            Ok(session) => return Ok(session),
+            Err(error) => error,
+        };
+        let fallback = match mode {
+            Mode::Allow => SslMode::Prefer,
+            Mode::Prefer if first_socket.is_encrypted() => SslMode::Disable,
+            _ => return Err(first_error),
+        };
+        let socket = Socket::connect(address, &self.stalled).await?;
+        start(socket, fallback)
+            .await
+            .map_err(|second_error| match (first_error, second_error) {
+                (BackendError::Permanent(first), BackendError::Permanent(second))
+                    if first != second =>
+                {
+                    BackendError::Permanent(format!("{first}; second attempt: {second}"))
+                }
+                (BackendError::Permanent(_), error) | (error, _) => error,
+            })
+    }
+
+    /// Waits until the server has finished this client's earlier statements. It gives up after a
+    /// while, because the address may lead to a new primary by then.
+    ///
+    /// The blocked statement is not cancelled: if it is waiting for a synchronous standby, that
+    /// would publish a grant that has not been replicated.
+    async fn wait_until_usable(&self, executor: &Executor) -> Result<ServerStatus> {
+        let started = Instant::now();
+        let mut backoff = self.config.policy.backoff();
+        loop {
+            let status = self.step(read_status(executor)).await?;
+            if status.is_read_only {
+                return Err(BackendError::transient(
+                    "the server is read-only, and locks need the primary",
+                ));
+            }
+            let Some(event) = &status.blocked_on else {
+                return Ok(status);
+            };
+            if started.elapsed() > self.config.policy.response_timeout {
+                return Err(BackendError::Transient(format!(
+                    "an earlier request is still running on the server, with wait event {event}"
+                )));
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Limits one statement of the handshake. Each may have to wait in a pooler's queue.
+    async fn step<T>(&self, statement: impl Future<Output = Result<T>>) -> Result<T> {
+        let policy = &self.config.policy;
+        within(
+            policy.response_timeout.max(policy.connect_timeout),
+            statement,
+        )
+        .await
+    }
+}
+
+/// Statements are found by their tag, because a process ID means nothing behind a pooler. One that
+/// waits for its client is not blocked: it lasts until the server notices the dead socket.
+async fn read_status(executor: &Executor) -> Result<ServerStatus> {
+    let sql = format!(
+        "SELECT current_setting('transaction_read_only')::boolean, inet_client_port(), ({}), (
+            SELECT coalesce(wait_event, 'none') FROM pg_stat_get_activity(NULL)
+            WHERE starts_with(query, $1) AND pid <> pg_backend_pid() AND state = 'active'
+                AND wait_event_type IS DISTINCT FROM 'Client' LIMIT 1)",
+        schema::INSTALLED_VERSION
+    );
+    let row = executor.query_row(&sql, &executor.tag).await?;
+    Ok(ServerStatus {
+        is_read_only: row.try_get(0).map_err(classify)?,
+        client_port: row.try_get(1).map_err(classify)?,
+        installed_version: row.try_get(2).map_err(classify)?,
+        blocked_on: row.try_get(3).map_err(classify)?,
+    })
+}
+
+async fn stagger(index: usize) {
+    if index > 0 {
+        sleep(STAGGER * index as u32).await;
+    }
+}
+
+async fn within<T>(limit: Duration, step: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout(limit, step)
+        .await
+        .map_err(|_| BackendError::transient("connection timed out"))?
+}

@@ -1,0 +1,104 @@
+//! Sends a session's requests in order, and notices when the server stops replying.
+//!
+//! A lone request is sent at once. Requests that arrive while the pipeline is full are batched.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{Instant, sleep_until};
+
+use super::SessionHandle;
+use super::batch::{Batch, Job};
+use super::session::Executor;
+use crate::backend::postgres::events::EventSink;
+use crate::protocol::{BackendError, Event};
+
+/// The queue is drained whenever fewer statements than this are in flight.
+const PIPELINE_DEPTH: usize = 3;
+
+/// How long a reply may take before cached values stop being served. The connection stays open.
+const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
+
+pub struct Dispatcher<'a> {
+    executor: &'a Executor,
+    session: &'a SessionHandle,
+    queue: UnboundedReceiver<Job>,
+    events: &'a EventSink,
+    /// Each yields the time at which its statement was sent.
+    in_flight: FuturesUnordered<BoxFuture<'a, Instant>>,
+    /// The time of the last reply, or of the request that ended an idle period.
+    waiting_since: Instant,
+    /// Stays set until a reply is prompt. If every slow reply were reported, a cached value could
+    /// never be revalidated on a slow server.
+    is_suspect: bool,
+}
+
+impl<'a> Dispatcher<'a> {
+    pub(super) fn new(
+        executor: &'a Executor,
+        session: &'a SessionHandle,
+        queue: UnboundedReceiver<Job>,
+        events: &'a EventSink,
+    ) -> Self {
+        Self {
+            executor,
+            session,
+            queue,
+            events,
+            in_flight: FuturesUnordered::new(),
+            waiting_since: Instant::now(),
+            is_suspect: false,
+        }
+    }
+
+    /// Runs until requests have been pending for `response_timeout` without any reply.
+    pub async fn run(&mut self, response_timeout: Duration) -> BackendError {
+        let (executor, schema) = (self.executor, self.session.info.schema);
+        let mut jobs = Vec::new();
+        loop {
+            let pending = self.in_flight.len();
+            let limit = if self.is_suspect {
+                response_timeout
+            } else {
+                response_timeout.min(SUSPECT_AFTER)
+            };
+            tokio::select! {
+                biased;
+                Some(sent_at) = self.in_flight.next() => {
+                    self.is_suspect &= sent_at.elapsed() >= SUSPECT_AFTER;
+                    self.waiting_since = Instant::now();
+                }
+                _ = self.queue.recv_many(&mut jobs, usize::MAX), if pending < PIPELINE_DEPTH => {
+                    for batch in Batch::group(jobs.drain(..), schema) {
+                        self.send(batch.execute(executor, schema));
+                    }
+                }
+                () = self.session.probe_requested.notified(), if pending == 0 => {
+                    self.send(executor.script("").map(drop));
+                }
+                () = sleep_until(self.waiting_since + limit), if pending > 0 => {
+                    if limit == response_timeout {
+                        return BackendError::transient("request timed out");
+                    }
+                    self.is_suspect = true;
+                    self.events.send(Event::Disconnected);
+                }
+            }
+        }
+    }
+
+    fn send(&mut self, statement: impl Future<Output = ()> + Send + 'a) {
+        let sent_at = Instant::now();
+        let mut statement = statement.map(move |()| sent_at).boxed();
+        if self.in_flight.is_empty() {
+            self.waiting_since = sent_at;
+        }
+        // The first poll sends the statement, and `FuturesUnordered` promises no polling order.
+        if (&mut statement).now_or_never().is_none() {
+            self.in_flight.push(statement);
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! A connection that is replaced whenever the server disconnects or stops responding.
+//!
+//! A PostgreSQL session is a process, and one that is blocked does not exit when its client
+//! disconnects. Reconnecting blindly during a stall would therefore use up `max_connections`. Two
+//! rules prevent that:
+//!
+//! * A new session carries no requests while the server is still executing one of this client's
+//!   earlier statements ([`connector`]).
+//! * A stalled handshake counts against a limit until the server closes it ([`socket`]).
+//!
+//! Start at [`Supervisor::run`], which gets a [`session`] from the [`connector`] and passes it to a
+//! [`dispatcher`].
+
+mod batch;
+mod connector;
+mod dispatcher;
+mod session;
+mod socket;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::batch::Job;
+pub use self::batch::{Command, LockCall};
+use self::connector::Connector;
+use self::dispatcher::Dispatcher;
+pub use self::session::{Executor, SessionInfo};
+use super::config::Config;
+use super::events::EventSink;
+use crate::protocol::{BackendError, Event, Result};
+
+/// How long a request waits for a reconnect before it fails and the engine decides about a retry.
+const RECONNECT_WAIT: Duration = Duration::from_secs(1);
+
+/// The current session, or the reason why there is none.
+type State = Result<Arc<SessionHandle>>;
+
+struct SessionHandle {
+    info: SessionInfo,
+    jobs: UnboundedSender<Job>,
+    probe_requested: Notify,
+}
+
+pub struct Connection {
+    /// The hosts, for error messages.
+    address: String,
+    state: watch::Receiver<State>,
+    supervisor: JoinHandle<()>,
+}
+
+impl Connection {
+    /// Starts connecting in the background.
+    pub fn open(config: Config, address: String, events: EventSink) -> Self {
+        let (sender, state) = watch::channel(Err(BackendError::transient("not connected yet")));
+        let supervisor = Supervisor {
+            connector: Connector::new(config, events),
+            state: sender,
+        };
+        Self {
+            address,
+            state,
+            supervisor: tokio::spawn(supervisor.run()),
+        }
+    }
+
+    /// Runs a statement with text parameters at most once, and returns its first column.
+    pub async fn query(&self, sql: &'static str, params: &[&str]) -> Result<Vec<String>> {
+        let params = params.iter().map(|&param| param.to_owned()).collect();
+        self.execute(Command::Query { sql, params }).await
+    }
+
+    /// Queues a command behind all earlier ones, and waits for its reply.
+    pub async fn execute(&self, command: Command) -> Result<Vec<String>> {
+        let (reply, receiver) = oneshot::channel();
+        // If the session has just ended, this drops the job, which the receiver reports.
+        let _ = self
+            .wait_until_connected()
+            .await?
+            .jobs
+            .send(Job { command, reply });
+        let result = receiver.await.unwrap_or_else(|_| {
+            let reason = self.state.borrow().clone().err();
+            Err(reason.unwrap_or_else(|| BackendError::transient("connection lost")))
+        });
+        result.map_err(|error| error.at(&self.address))
+    }
+
+    /// Triggers a health check.
+    pub fn probe(&self) {
+        if let Ok(session) = &*self.state.borrow() {
+            session.probe_requested.notify_one();
+        }
+    }
+
+    /// Describes the current session, if there is one.
+    pub fn info(&self) -> Option<SessionInfo> {
+        self.state
+            .borrow()
+            .as_ref()
+            .ok()
+            .map(|session| session.info)
+    }
+
+    /// Like [`Connection::info`], but waits briefly during a reconnect.
+    pub async fn wait_for_info(&self) -> Result<SessionInfo> {
+        Ok(self.wait_until_connected().await?.info)
+    }
+
+    async fn wait_until_connected(&self) -> State {
+        if self.info().is_none() {
+            let is_settled = |state: &State| !matches!(state, Err(BackendError::Transient(_)));
+            let _ = timeout(RECONNECT_WAIT, self.state.clone().wait_for(is_settled)).await;
+        }
+        self.state
+            .borrow()
+            .clone()
+            .map_err(|error| error.at(&self.address))
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.supervisor.abort();
+    }
+}
+
+struct Supervisor {
+    connector: Connector,
+    state: watch::Sender<State>,
+}
+
+impl Supervisor {
+    async fn run(mut self) {
+        let policy = self.connector.config.policy;
+        let events = self.connector.events.clone();
+        let mut backoff = policy.backoff();
+        loop {
+            let (mut session, info) = self.connector.connect(|error| self.report(error)).await;
+            self.connector.has_connected = true;
+            let connected_at = Instant::now();
+            let (jobs, queue) = unbounded_channel();
+            let handle = Arc::new(SessionHandle {
+                info,
+                jobs,
+                probe_requested: Notify::new(),
+            });
+            let _ = self.state.send_replace(Ok(handle.clone()));
+            events.send(Event::Reconnected);
+
+            let mut dispatcher = Dispatcher::new(&session.executor, &handle, queue, &events);
+            // Report the error before the jobs are dropped, so that their callers can read it.
+            self.report(tokio::select! {
+                biased;
+                error = &mut session.io => error,
+                error = dispatcher.run(policy.response_timeout) => error,
+            });
+            events.send(Event::Disconnected);
+            drop(dispatcher);
+            drop(session);
+
+            if connected_at.elapsed() > policy.response_timeout {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    fn report(&self, error: BackendError) {
+        let _ = self.state.send_replace(Err(match error {
+            // The configuration has worked before, so assume that credentials are being rotated.
+            BackendError::Permanent(message) if self.connector.has_connected => {
+                BackendError::Transient(message)
+            }
+            error => error,
+        }));
+    }
+}

@@ -1,0 +1,147 @@
+//! One authenticated connection to one server.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio_postgres::config::SslMode;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{AsyncMessage, Client, Row};
+
+use super::socket::{Socket, SocketState};
+use crate::backend::postgres::config::Config;
+use crate::backend::postgres::error::{classify, classify_startup};
+use crate::backend::postgres::events::EventSink;
+use crate::backend::postgres::keys::{self, escape, unescape};
+use crate::backend::postgres::schema::SchemaVersion;
+use crate::protocol::{BackendError, Result, codec};
+
+/// What the handshake found out.
+#[derive(Clone, Copy)]
+pub struct SessionInfo {
+    pub schema: SchemaVersion,
+    /// Whether the server sees this client's own port. If not, a pooler may drop notifications.
+    pub is_direct: bool,
+    pub is_encrypted: bool,
+}
+
+pub struct Session {
+    pub executor: Executor,
+    /// Performs the socket's I/O and forwards notifications, until the connection fails.
+    pub io: BoxFuture<'static, BackendError>,
+    pub socket: Arc<SocketState>,
+}
+
+impl Session {
+    /// Negotiates TLS and authenticates. Credentials are read anew, to pick up rotated ones.
+    #[cfg_attr(not(feature = "tls"), allow(unused_variables))]
+    pub async fn start(
+        socket: Socket,
+        host: &str,
+        ssl_mode: SslMode,
+        config: &Config,
+        events: EventSink,
+    ) -> Result<Self> {
+        let mut startup = config.startup.clone();
+        startup.ssl_mode(ssl_mode);
+        if let Some(password) = &config.password {
+            startup.password(password());
+        }
+        #[cfg(feature = "tls")]
+        let tls = {
+            use tokio_postgres::tls::MakeTlsConnect;
+            let options = &config.encryption.tls;
+            let tls = options
+                .client_config()
+                .map_err(|error| BackendError::Permanent(error.to_string()))?;
+            let mut factory = tokio_postgres_rustls::MakeRustlsConnect::new(tls);
+            MakeTlsConnect::<Socket>::make_tls_connect(&mut factory, options.server_name(host))
+                .map_err(|error| BackendError::Permanent(error.to_string()))?
+        };
+        #[cfg(not(feature = "tls"))]
+        let tls = tokio_postgres::NoTls;
+
+        let state = socket.state();
+        let (client, mut connection) = startup
+            .connect_raw(socket, tls)
+            .await
+            .map_err(classify_startup)?;
+        let io = async move {
+            loop {
+                match poll_fn(|cx| connection.poll_message(cx)).await {
+                    Some(Ok(AsyncMessage::Notification(message))) => {
+                        events.forward(&unescape(message.payload()))
+                    }
+                    Some(Ok(_)) => {}
+                    Some(Err(error)) => return classify(error),
+                    None => return BackendError::transient("connection lost"),
+                }
+            }
+        };
+        let tag = format!("/* {} */", keys::channel(&config.client_id));
+        Ok(Self {
+            executor: Executor { client, tag },
+            io: Box::pin(io),
+            socket: state,
+        })
+    }
+}
+
+/// Sends statements. None is prepared, because a pooler may run each in a different session.
+pub struct Executor {
+    client: Client,
+    /// A comment that starts every statement, and identifies the client in `pg_stat_activity`.
+    pub tag: String,
+}
+
+impl Executor {
+    /// Runs several statements in one transaction.
+    pub async fn script(&self, sql: &str) -> Result<(), tokio_postgres::Error> {
+        self.client
+            .batch_execute(&format!("{} {sql}", self.tag))
+            .await
+    }
+
+    /// Runs a statement with text parameters, and returns its first column without NULLs.
+    pub async fn query(&self, sql: &str, params: &[String]) -> Result<Vec<String>> {
+        let escaped: Vec<_> = params.iter().map(|param| escape(param)).collect();
+        let params: Vec<_> = escaped
+            .iter()
+            .map(|param| (param as &(dyn ToSql + Sync), Type::TEXT))
+            .collect();
+        let rows = self.query_typed(sql, &params).await?;
+        rows.iter()
+            .filter_map(|row| row.try_get::<_, Option<&str>>(0).transpose())
+            .map(|text| text.map(unescape).map_err(classify))
+            .collect()
+    }
+
+    /// Runs a statement that has one text array as its parameter, and one as its result.
+    pub async fn query_array(&self, sql: &str, values: Vec<&str>) -> Result<Vec<String>> {
+        let escaped: Vec<_> = values.into_iter().map(escape).collect();
+        let rows = self
+            .query_typed(sql, &[(&escaped, Type::TEXT_ARRAY)])
+            .await?;
+        single(rows)?.try_get(0).map_err(classify)
+    }
+
+    pub async fn query_row(&self, sql: &str, param: &str) -> Result<Row> {
+        single(self.query_typed(sql, &[(&param, Type::TEXT)]).await?)
+    }
+
+    async fn query_typed(
+        &self,
+        sql: &str,
+        params: &[(&(dyn ToSql + Sync), Type)],
+    ) -> Result<Vec<Row>> {
+        let sql = format!("{} {sql}", self.tag);
+        self.client
+            .query_typed(&sql, params)
+            .await
+            .map_err(classify)
+    }
+}
+
+fn single(mut rows: Vec<Row>) -> Result<Row> {
+    rows.pop().ok_or_else(|| codec::unexpected_reply(""))
+}

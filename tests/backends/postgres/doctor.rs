@@ -1,0 +1,60 @@
+//! `lockwright doctor` reports settings and privileges that put locks at risk.
+
+use tokio::process::Command;
+
+use super::database::Database;
+use crate::Result;
+use crate::support::service::Service;
+use crate::support::time::with_timeout;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_reports_unsafe_settings_to_an_unprivileged_role() -> Result {
+    let database = Database::with_v1().await?;
+    let assert_report = async |code, findings: &[&str]| {
+        let output = Command::new(env!("CARGO_BIN_EXE_lockwright"))
+            .args(["doctor", "--url", &database.url_as("app")])
+            .output()
+            .await?;
+        let report = String::from_utf8(output.stdout)?;
+        assert_eq!(output.status.code(), Some(code), "{report}");
+        for finding in findings {
+            assert!(report.contains(finding), "{finding:?} is not in {report}");
+        }
+        anyhow::Ok(())
+    };
+    database
+        .execute("REVOKE UPDATE ON SEQUENCE lockwright.token FROM app")
+        .await?;
+    assert_report(
+        0,
+        &[
+            "schema version 1",
+            "fsync is off",
+            "tokens can fall",
+            "no standby",
+            "directly, without TLS",
+        ],
+    )
+    .await?;
+
+    database.client().await?;
+    let _standby = Service::postgres_standby(database.server.port());
+    with_timeout("replication", async {
+        while database.connections("walreceiver").await? == 0 {
+            tokio::time::sleep(20 * crate::MILLI).await;
+        }
+        anyhow::Ok(())
+    })
+    .await?;
+    database.execute("ALTER TABLE lockwright.ticket SET UNLOGGED; REVOKE INSERT ON lockwright.fenced FROM app").await?;
+    assert_report(
+        1,
+        &[
+            "schema version 2",
+            "asynchronous",
+            "unlogged lockwright.ticket",
+            "INSERT on lockwright.fenced",
+        ],
+    )
+    .await
+}

@@ -1,0 +1,119 @@
+//! A slow server costs no locks, and a stalled one is not flooded with connections.
+
+use std::time::Duration;
+
+use lockwright::Client;
+use tokio::time::{sleep, timeout};
+
+use super::database::{Database, session};
+use crate::Result;
+use crate::support::proxy::Proxy;
+use crate::support::service::Service;
+
+/// Gives the shortest response timeout, 1 s.
+const LEASE: Duration = Duration::from_secs(3);
+
+/// Sends requests for `duration`, none of which may succeed.
+async fn keep_requesting(client: &Client, duration: Duration) {
+    let requests = async { while client.lock("a").await.is_err() {} };
+    assert!(
+        timeout(duration, requests).await.is_err(),
+        "the server did not stall"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missing_standby_blocks_one_session_per_client() -> Result {
+    let mut database = Database::start().await?;
+    database.client().await?;
+    database
+        .execute("ALTER SYSTEM SET synchronous_standby_names = 'absent'")
+        .await?;
+    database.restart().await?;
+    let pool = Service::pgbouncer(&database.server);
+    let direct = Client::connect(database.server.url()).lease(LEASE).await?;
+    let pooled = Client::connect(pool.url()).lease(LEASE).await?;
+
+    tokio::join!(
+        keep_requesting(&direct, 2 * LEASE),
+        keep_requesting(&pooled, 2 * LEASE)
+    );
+    let blocked =
+        "SELECT count(*) FROM pg_stat_activity WHERE wait_event IN ('SyncRep', 'advisory')";
+    assert_eq!(database.value::<i64>(blocked).await?, 2);
+
+    database
+        .execute("ALTER SYSTEM RESET synchronous_standby_names")
+        .await?;
+    database.execute("SELECT pg_reload_conf()").await?;
+    for client in [direct, pooled] {
+        client.lock("b").await?.unlock().await?;
+    }
+    Ok(())
+}
+
+/// The locked table blocks requests, the handshake's queries, or the start of a session.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: run by scripts/nightly services"]
+async fn locked_tables_block_at_most_three_sessions() -> Result {
+    let stalls = ["lockwright.ticket", "pg_proc", "pg_db_role_setting"].map(async |table| {
+        let database = Database::start().await?;
+        let client = Client::connect(database.server.url()).lease(LEASE).await?;
+        database
+            .execute(&format!("BEGIN; LOCK lockwright.ticket, {table}"))
+            .await?;
+        keep_requesting(&client, 7 * LEASE).await;
+        let blocked: i64 = database
+            .value("SELECT count(*) FROM pg_locks WHERE NOT granted")
+            .await?;
+        assert!(
+            (1..=3).contains(&blocked),
+            "{table} blocks {blocked} sessions"
+        );
+        database.execute("COMMIT").await?;
+        anyhow::Ok(client.lock("b").await?.unlock().await?)
+    });
+    futures_util::future::try_join_all(stalls).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_reply_does_not_cause_a_reconnect() -> Result {
+    let database = Database::start().await?;
+    let proxy = Proxy::to(database.server.port());
+    let client = Client::connect(database.server.url_at(proxy.port())).await?;
+    database.execute("BEGIN; LOCK lockwright.ticket").await?;
+    let guard = tokio::spawn(client.lock("a").lock());
+    sleep(Duration::from_secs(2)).await;
+    database.execute("COMMIT").await?;
+    guard.await??.unlock().await?;
+    assert_eq!(proxy.connections(), 1);
+    Ok(())
+}
+
+/// Every statement waits in the pooler's queue for about 2 s.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: run by scripts/nightly services"]
+async fn busy_pooler_loses_no_lock() -> Result {
+    let server = Service::postgres();
+    let pool = Service::pgbouncer(&server);
+    let client = Client::connect(pool.url()).await?;
+    let guard = client.lock("a").await?;
+    for _ in 0..20 {
+        let load = session(&pool).await?;
+        tokio::spawn(
+            async move { while load.batch_execute("SELECT pg_sleep(0.2)").await.is_ok() {} },
+        );
+    }
+    assert!(
+        timeout(Duration::from_secs(35), guard.lost())
+            .await
+            .is_err()
+    );
+    Client::connect(pool.url())
+        .await?
+        .lock("b")
+        .await?
+        .unlock()
+        .await?;
+    Ok(guard.unlock().await?)
+}

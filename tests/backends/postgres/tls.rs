@@ -1,0 +1,181 @@
+//! TLS and authentication, against servers that require them.
+
+use std::fs;
+use std::sync::{Arc, Mutex};
+
+use lockwright::{Client, ConnectError};
+
+use super::database::Database;
+use crate::Result;
+use crate::support::tls::CertificateAuthority;
+
+const ACCESS_RULES: &str = "
+    hostnossl all postgres 127.0.0.1/32 trust
+    host      all either   127.0.0.1/32 trust
+    hostssl   all app      127.0.0.1/32 scram-sha-256
+    hostssl   all client   127.0.0.1/32 cert";
+
+/// Starts a server whose certificate is valid only for `redis.internal`.
+async fn start(authority: &CertificateAuthority) -> Result<Database> {
+    let mut database = Database::start().await?;
+    database
+        .execute(
+            "ALTER ROLE app SUPERUSER PASSWORD 'sesame';
+        CREATE ROLE client LOGIN SUPERUSER;
+        CREATE ROLE either LOGIN SUPERUSER",
+        )
+        .await?;
+    database.write_file("pg_hba.conf", ACCESS_RULES).await?;
+    database
+        .write_file("postgresql.auto.conf", "ssl = on\nssl_ca_file = 'ca.crt'")
+        .await?;
+    install_certificate(&mut database, authority, "other").await?;
+    Ok(database)
+}
+
+async fn install_certificate(
+    database: &mut Database,
+    authority: &CertificateAuthority,
+    name: &str,
+) -> Result {
+    database
+        .write_file("ca.crt", &authority.text("ca.pem"))
+        .await?;
+    database
+        .write_file("server.crt", &authority.text(&format!("{name}.pem")))
+        .await?;
+    database
+        .write_file("server.key", &authority.text(&format!("{name}.key")))
+        .await?;
+    database.restart().await
+}
+
+#[derive(Debug)]
+enum Outcome {
+    Encrypted,
+    Plaintext,
+    Refused(&'static str),
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tls_options_have_their_documented_meanings() -> Result {
+    use Outcome::{Encrypted, Plaintext, Refused};
+    let (authority, untrusted) = (CertificateAuthority::new(), CertificateAuthority::new());
+    let database = start(&authority).await?;
+    #[rustfmt::skip]
+    let cases = [
+        ("either", "", Encrypted),
+        ("either", "sslmode=disable", Plaintext),
+        ("either", "sslmode=allow", Plaintext),
+        ("either", "ssl=true", Encrypted),
+        ("either", "skip_verify=true", Encrypted),
+        ("either", "sslmode=verify-ca&sslrootcert=$OURS/ca.pem", Encrypted),
+        ("either", "sslmode=require&sslrootcert=$OURS/ca.pem", Encrypted),
+        ("either", "ca=$OURS/ca.pem&tls_name=redis.internal", Encrypted),
+        // The server would accept these in plaintext.
+        ("either", "sslmode=require&sslrootcert=$OTHER/ca.pem", Refused("certificate")),
+        ("either", "sslmode=verify-ca&sslrootcert=$OTHER/ca.pem", Refused("certificate")),
+        ("either", "sslrootcert=$OTHER/ca.pem", Refused("certificate")),
+        ("either", "sslmode=verify-full&sslrootcert=$OURS/ca.pem", Refused("not valid for name")),
+        ("either", "ca=$OURS/ca.pem", Refused("not valid for name")),
+        ("either", "sslmode=verify-full", Refused("UnknownIssuer")),
+        ("either", "sslrootcert=system", Refused("UnknownIssuer")),
+        ("either", "sslmode=require&skip_verify=false", Refused("UnknownIssuer")),
+        ("either", "channel_binding=require", Refused("channel binding")),
+        ("postgres", "sslmode=require", Refused("pg_hba.conf")),
+        ("postgres", "", Plaintext),
+        ("app:sesame", "sslmode=require&channel_binding=require", Encrypted),
+        ("app:sesame", "sslmode=allow", Encrypted),
+        ("app:sesame", "sslmode=disable", Refused("no encryption")),
+        ("app:wrong", "", Refused("password authentication failed")),
+        ("app", "sslmode=require", Refused("requires a password")),
+        ("client", "sslmode=require&sslcert=$OURS/client.pem&sslkey=$OURS/client.key", Encrypted),
+        ("client", "sslmode=require&sslcert=$OTHER/client.pem&sslkey=$OTHER/client.key", Refused("alert")),
+        ("client", "sslmode=require", Refused("client certificate")),
+    ];
+    for (index, (credentials, options, expected)) in cases.into_iter().enumerate() {
+        let options = options
+            .replace("$OURS/", &authority.path("").to_string_lossy())
+            .replace("$OTHER/", &untrusted.path("").to_string_lossy());
+        let url = format!(
+            "{}?application_name=case{index}&{options}",
+            database.url_as(credentials)
+        );
+        match (Client::connect(&url).await, &expected) {
+            (Ok(client), Encrypted | Plaintext) => {
+                client.lock("a").await?.unlock().await?;
+                let sql = format!(
+                    "SELECT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid)
+                    WHERE application_name = 'case{index}'"
+                );
+                assert_eq!(
+                    database.value::<bool>(&sql).await?,
+                    matches!(expected, Encrypted),
+                    "{url}"
+                );
+            }
+            (Err(ConnectError::Refused(message)), Refused(reason)) => {
+                assert!(
+                    message.contains(reason) && !message.contains("sesame"),
+                    "{url}: {message}"
+                );
+            }
+            (outcome, _) => panic!("{url}: expected {expected:?}, got {outcome:?}"),
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holds_survive_rotation_of_passwords_and_certificates() -> Result {
+    let (old, new) = (CertificateAuthority::new(), CertificateAuthority::new());
+    let mut database = start(&old).await?;
+    install_certificate(&mut database, &old, "server").await?;
+    let files = ["ca.pem", "client.pem", "client.key"];
+    let [ca, cert, key] = files.map(|name| old.path(name).display().to_string());
+    let password = Arc::new(Mutex::new("sesame"));
+    let provider = password.clone();
+    let clients = [
+        Client::connect(format!(
+            "{}?ca={ca}&cert={cert}&key={key}",
+            database.url_as("client")
+        ))
+        .await?,
+        Client::connect(format!(
+            "{}?sslmode=verify-full&sslrootcert={ca}",
+            database.url_as("app")
+        ))
+        .password(move || provider.lock().unwrap().to_string())
+        .await?,
+    ];
+    let guards = [clients[0].lock("a").await?, clients[1].lock("b").await?];
+
+    database
+        .execute("ALTER ROLE app PASSWORD 'rotated'")
+        .await?;
+    install_certificate(&mut database, &new, "server").await?;
+    assert!(
+        clients[0]
+            .ping()
+            .await
+            .is_err_and(|error| error.is_retryable())
+    );
+    for name in files {
+        fs::copy(new.path(name), old.path(name))?;
+    }
+    assert!(
+        clients[1]
+            .ping()
+            .await
+            .is_err_and(|error| error.is_retryable())
+    );
+    *password.lock().unwrap() = "rotated";
+
+    for client in &clients {
+        assert_eq!(client.inspect("*").await?.len(), 2);
+    }
+    for guard in guards {
+        guard.unlock().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! How requests map to transactions: isolation, batching and the number of commits.
+
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
+
+use futures_util::future::{join_all, try_join_all};
+use lockwright::{Client, LockError};
+use tokio::time::sleep;
+
+use super::database::{Database, session};
+use crate::support::service::Service;
+use crate::{MILLI, Result};
+
+/// Records every write to a ticket. The trigger is deferred, so it sees the mode of the commit.
+const RECORD_WRITES: &str = "
+    CREATE TABLE writes (xid bigint, is_durable boolean, ticket text);
+    CREATE FUNCTION record_write() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO writes
+        VALUES (txid_current(), current_setting('synchronous_commit') <> 'off', NEW.ticket);
+        RETURN NULL;
+    END $$;
+    CREATE CONSTRAINT TRIGGER writes AFTER INSERT OR UPDATE OR DELETE ON lockwright.ticket
+        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record_write()";
+
+const DRAIN_DURABLE_COMMITS: &str = "WITH drained AS (DELETE FROM writes RETURNING *)
+    SELECT count(DISTINCT xid) FROM drained WHERE is_durable";
+
+#[tokio::test]
+async fn acquire_costs_at_most_one_durable_commit() -> Result {
+    let database = Database::start().await?;
+    let client = database.client().await?;
+    database.execute(RECORD_WRITES).await?;
+    let commits = async || database.value::<i64>(DRAIN_DURABLE_COMMITS).await;
+
+    for _ in 0..10 {
+        client.lock("a").await?.unlock().await?;
+        client.fair_lock("a").await?.unlock().await?;
+        client.rw_lock("a").read().await?.unlock().await?;
+    }
+    assert_eq!(commits().await?, 30, "uncontended");
+
+    for operation in ["acquire", "release"] {
+        for index in 0..10 {
+            database
+                .call_v1(operation, &format!("client{index}:1"))
+                .await?;
+        }
+    }
+    assert_eq!(commits().await?, 10, "handoffs");
+
+    let _guards =
+        try_join_all((0..200).map(|index| client.lock(format!("{index}")).lock())).await?;
+    let shared = commits().await?;
+    assert!(
+        (1..=20).contains(&shared),
+        "200 concurrent acquires used {shared} commits"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn grant_is_durable_in_a_batch_with_releases() -> Result {
+    let database = Database::start().await?;
+    let client = database.client().await?;
+    let (before, after) = (client.lock("a").await?, client.lock("c").await?);
+    database.execute(RECORD_WRITES).await?;
+    let (before, guard, after) =
+        tokio::join!(before.unlock(), client.lock("b").lock(), after.unlock());
+    let _guard = (before?, guard?, after?);
+    let sql = "SELECT count(DISTINCT xid) = 1 AND bool_and(is_durable) FROM writes";
+    assert!(database.value::<bool>(sql).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn rejected_request_does_not_fail_its_batch() -> Result {
+    let database = Database::start().await?;
+    database
+        .execute("CREATE DATABASE postgres_latin ENCODING LATIN1 TEMPLATE template0")
+        .await?;
+    let client = Client::connect(database.server.url() + "_latin").await?;
+    let outcomes = join_all(["a", "🔒", "b"].map(|name| client.lock(name).lock())).await;
+    assert!(
+        matches!(outcomes[..], [Ok(_), Err(LockError::Refused(_)), Ok(_)]),
+        "{outcomes:?}"
+    );
+    Ok(())
+}
+
+/// Half of the clients send their batches in reverse order, which must not deadlock either.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_exclude_under_any_default_isolation_level() -> Result {
+    let database = Database::start().await?;
+    for level in ["repeatable read", "serializable"] {
+        database
+            .execute(&format!(
+                "ALTER ROLE postgres SET default_transaction_isolation = '{level}'"
+            ))
+            .await?;
+        let pool = Service::pgbouncer(&database.server);
+        let holders = [const { AtomicI64::new(0) }; 4];
+        let work = async |url: String, order: [usize; 4]| {
+            let client = Client::connect(url).await?;
+            try_join_all(order.map(async |index| {
+                let name = index.to_string();
+                for _ in 0..20 {
+                    if let Some(guard) = client.fair_lock(&name).try_lock().await? {
+                        assert_eq!(holders[index].fetch_add(1, SeqCst), 0, "two holders");
+                        client.fenced(&name).set(guard.token(), level).await?;
+                        holders[index].fetch_sub(1, SeqCst);
+                        guard.unlock().await?;
+                    }
+                }
+                anyhow::Ok(())
+            }))
+            .await
+        };
+        let urls = [database.server.url(), pool.url()];
+        try_join_all(
+            urls.into_iter()
+                .flat_map(|url| [work(url.clone(), [0, 1, 2, 3]), work(url, [3, 2, 1, 0])]),
+        )
+        .await?;
+
+        let client = database.client().await?;
+        assert_eq!(client.fenced("0").get().await?.as_deref(), Some(level));
+        assert_eq!(client.inspect("*").await?, []);
+        // The application shares the pooler's sessions, so their default must be unchanged.
+        let rows = session(&pool)
+            .await?
+            .query_typed("SHOW transaction_isolation", &[])
+            .await?;
+        assert_eq!(rows[0].get::<_, &str>(0), level);
+    }
+    assert_eq!(
+        database
+            .value::<i64>("SELECT max(deadlocks) FROM pg_stat_database")
+            .await?,
+        0
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rechecks_are_batched() -> Result {
+    assert_rechecks_are_batched(500).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: run by scripts/nightly services"]
+async fn rechecks_of_5000_waiters_are_batched() -> Result {
+    assert_rechecks_are_batched(5000).await
+}
+
+/// Rechecks are 1.5 s apart, so ten per statement keep 5,000 waiters under 500 statements a second.
+async fn assert_rechecks_are_batched(waiters: i64) -> Result {
+    let database = Database::start().await?;
+    let holder = Client::connect(database.server.url())
+        .lease(600_000 * MILLI)
+        .await?;
+    let client = database.client().await?;
+    let names = || (0..waiters).map(|index| index.to_string());
+    let guards = try_join_all(names().map(|name| holder.lock(name).lock())).await?;
+    let tasks: Vec<_> = names()
+        .map(|name| tokio::spawn(client.lock(name).lock()))
+        .collect();
+    let wait_for = async |sql, count| {
+        tokio::time::timeout(120_000 * MILLI, async {
+            while database.value::<i64>(sql).await? < count {
+                sleep(200 * MILLI).await;
+            }
+            anyhow::Ok(())
+        })
+        .await?
+    };
+    wait_for(
+        "SELECT count(*) FROM lockwright.ticket WHERE token IS NULL",
+        waiters,
+    )
+    .await?;
+
+    database.execute(RECORD_WRITES).await?;
+    wait_for(
+        "SELECT count(DISTINCT (xid, ticket)) FROM writes",
+        2 * waiters,
+    )
+    .await?;
+    let per_statement: i64 = database
+        .value("SELECT count(DISTINCT (xid, ticket)) / count(DISTINCT xid) FROM writes")
+        .await?;
+    println!("{per_statement} rechecks per statement for {waiters} waiters");
+    assert!(per_statement >= 10);
+
+    drop(guards);
+    for task in tasks {
+        drop(task.await??);
+    }
+    Ok(())
+}
