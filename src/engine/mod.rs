@@ -70,6 +70,8 @@ pub use call_path::CallPath;
 pub use guard_part::GuardPart;
 pub use hold::Hold;
 pub use hold_view::HoldView;
+#[cfg(feature = "cli")]
+pub use multi::unify_tokens;
 pub use multi::{acquire_all, acquire_any};
 pub use session::{Session, SessionConfig};
 pub use table::{IdlePolicy, LockEntry, LockTable};

@@ -300,3 +300,18 @@ async fn ctrl_c_during_startup_is_not_lost() -> Result {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn loss_ends_the_grace_period() -> Result {
+    let fixture = Fixture::new().await?;
+    let script = "trap 'echo terminating' TERM; echo started; while :; do sleep 0.1; done";
+    let mut command = fixture.command(&format!("run a --max-hold 2s -- {script}"));
+    // The grace period would outlast the test's timeout.
+    command.env("LOCKWRIGHT_URL", fixture.server.url() + "?lease=10m");
+    let mut running = Running::start(&mut command).await?;
+    assert_eq!(running.next_line().await?, "terminating");
+    let seen = fixture.client.inspect("a").await?;
+    fixture.client.force_release(&seen[0]).await?;
+    running.wait().await?.assert_error(123, "--max-hold");
+    Ok(())
+}

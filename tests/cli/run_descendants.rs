@@ -69,3 +69,31 @@ async fn signal_reaches_the_tree_and_the_lock_outlasts_it() -> Result {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn nested_multi_lock_keeps_the_token_of_a_reentered_name() -> Result {
+    let fixture = Fixture::new().await?;
+    // As on a cluster node whose clock is ahead.
+    let ahead = ["HSET", "lockwright:{b}", "token", "4000000000000000"];
+    fixture.server.connection().ok(&ahead);
+    let print = "printenv LOCKWRIGHT_TOKENS";
+    let script = format!("{print}; {PROGRAM} run a b -- {print}; {PROGRAM} run a -- {print}");
+    let outcome = fixture.run(&format!("run a -- {script}")).await?;
+    let next = fixture.client.lock("a").await?.token();
+    assert!(
+        next > 4_000_000_000_000_064,
+        "the common token fences out {next}"
+    );
+
+    let tokens: Vec<serde_json::Value> = outcome
+        .assert_code(0)
+        .stdout
+        .lines()
+        .map(serde_json::from_str)
+        .collect::<std::result::Result<_, _>>()?;
+    assert!(tokens[0]["a"].is_string());
+    assert_eq!(tokens[1]["a"], tokens[0]["a"]);
+    assert_eq!(tokens[1]["b"], "4000000000000064");
+    assert_eq!(tokens[2], tokens[0]);
+    Ok(())
+}

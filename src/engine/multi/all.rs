@@ -58,7 +58,8 @@ pub async fn acquire_all(
         };
         match pass {
             Pass::Complete(parts) => {
-                if unify_tokens(entries[0].session(), &parts).await? {
+                let views: Vec<_> = parts.iter().map(GuardPart::view).collect();
+                if unify_tokens(entries[0].session(), &views).await? {
                     provisional_tickets(&parts).for_each(Ticket::clear_deadline);
                     let published = entries
                         .iter()

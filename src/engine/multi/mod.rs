@@ -6,6 +6,8 @@ mod tokens;
 
 pub use all::acquire_all;
 pub use any::acquire_any;
+#[cfg(feature = "cli")]
+pub use tokens::unify_tokens;
 
 /// Bounds the load that one large multi-lock puts on the backend.
 const MAX_CONCURRENT_REQUESTS: usize = 64;

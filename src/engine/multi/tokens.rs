@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use super::MAX_CONCURRENT_REQUESTS;
-use crate::engine::guard_part::GuardPart;
+use crate::engine::hold_view::HoldView;
 use crate::engine::session::Session;
 use crate::engine::ticket::Ticket;
 use crate::engine::watchdog::renew_one;
@@ -18,8 +18,8 @@ use crate::sync::MutexExt;
 ///
 /// A re-entered name also has an outer guard, whose token must rise too or its writes would be
 /// rejected. If that guard is a multi-lock, the same goes for its other names.
-pub async fn unify_tokens(session: &Session, parts: &[GuardPart]) -> Result<bool, LockError> {
-    let views = || parts.iter().map(GuardPart::view);
+pub async fn unify_tokens(session: &Session, views: &[&HoldView]) -> Result<bool, LockError> {
+    let views = || views.iter();
     let token = views()
         .map(|view| view.current_token())
         .max()

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use lockwright::{Client, Guard, Lock};
+use lockwright::{Client, Guard, Lock, cli_support};
 use tokio::time::{Instant, timeout};
 
-use super::ancestors::Ancestors;
+use super::ancestors::{Ancestors, NameGroup};
 use super::held::HeldLocks;
+use super::tokens::NameTokens;
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, CLEAR_LINE, WRAP_OFF, WRAP_ON};
 use crate::{duration, holders};
@@ -65,23 +66,48 @@ impl LockArgs {
         let owner = groups.last().expect("a name is required").owner.clone();
         let mut held = HeldLocks {
             guards: Vec::new(),
+            tokens: NameTokens::from_env(),
             owner,
         };
+        if let Err(error) = self
+            .acquire_groups(client, ancestors, groups, &mut held)
+            .await
+        {
+            // The process would exit before a release on drop completes.
+            let _ = held.unlock().await;
+            return Err(error);
+        }
+        Ok(held)
+    }
+
+    async fn acquire_groups(
+        &self,
+        client: &Client,
+        ancestors: &Ancestors,
+        groups: Vec<NameGroup>,
+        held: &mut HeldLocks,
+    ) -> Result<()> {
+        let is_exclusive = !self.read && self.permits.is_none();
         for group in groups {
             let args = Self {
                 names: group.names,
                 ..self.clone()
             };
-            match group.owner.scope(args.acquire_guard(client)).await {
-                Ok(guard) => held.guards.push(guard),
-                Err(error) => {
-                    // The process would exit before a release on drop completes.
-                    let _ = held.unlock().await;
-                    return Err(error);
+            let guard = group.owner.scope(args.acquire_guard(client)).await?;
+            for name in &args.names {
+                if !ancestors.contains(&group.owner) {
+                    held.tokens.remove(name);
+                }
+                if is_exclusive && let Some(token) = guard.token_of(name) {
+                    held.tokens.insert_unless_inherited(name, token);
                 }
             }
+            held.guards.push(guard);
         }
-        Ok(held)
+        if held.guards.len() > 1 {
+            cli_support::unify_tokens(client, &held.guards).await?;
+        }
+        Ok(())
     }
 
     async fn acquire_guard(&self, client: &Client) -> Result<Guard> {

@@ -59,6 +59,10 @@ impl Ancestors {
         Ok(groups)
     }
 
+    pub fn contains(&self, owner: &Owner) -> bool {
+        self.owners.contains(owner)
+    }
+
     /// Queries the backend, because an ancestor may have exited or may use another URL.
     async fn owner_for(&self, client: &Client, name: &str) -> Result<Owner> {
         if self.owners.is_empty() {

@@ -5,11 +5,14 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_all};
 use lockwright::{Guard, LockError, Owner};
 
+use super::tokens::NameTokens;
+
 pub struct HeldLocks {
     /// Never empty.
     pub guards: Vec<Guard>,
     /// The owner of the last guard.
     pub owner: Owner,
+    pub tokens: NameTokens,
 }
 
 impl HeldLocks {

@@ -26,6 +26,7 @@ mod job;
 mod process_tree;
 mod signals;
 mod supervisor;
+mod tokens;
 pub mod watchdog;
 
 /// The library's limit for a kept hold.
@@ -44,7 +45,8 @@ const SLOW_RELEASE_DELAY: Duration = Duration::from_secs(1);
 /// before the lease expires. Processes of other users cannot be signalled. Requires Linux.
 ///
 /// The command's environment contains LOCKWRIGHT_URL, LOCKWRIGHT_NAME, LOCKWRIGHT_TOKEN (the
-/// fencing token) and LOCKWRIGHT_OWNER. A nested `lockwright run` re-enters the locks held here.
+/// fencing token), LOCKWRIGHT_TOKENS (one per name, as JSON) and LOCKWRIGHT_OWNER.
+/// A nested `lockwright run` re-enters the locks held here.
 ///
 /// Exits with the command's exit code, or with 123 (lock lost or --max-hold exceeded), 124 (lock
 /// not acquired within --wait), 125 (usage or backend error), 126 (command not executable), 127
@@ -93,6 +95,7 @@ impl Run {
             .env("LOCKWRIGHT_URL", url)
             .env("LOCKWRIGHT_NAME", locks.name())
             .env("LOCKWRIGHT_TOKEN", locks.token().to_string());
+        locks.tokens.export(&mut command);
         ancestors.export(&locks.owner, &mut command);
         let outcome = supervisor::supervise(command, &locks, self.max_hold, &mut signals).await;
 
