@@ -4,8 +4,10 @@
 /// value and, unless the check passed, the remedy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Check {
+    /// Nothing needs to change.
     Passed(String),
     /// Locks work, with a risk or a cost that the operator may have accepted.
     Warning(String),
+    /// Locks do not work, or are unsafe.
     Failed(String),
 }

@@ -189,3 +189,21 @@ async fn paused_client_reads_buffered_replies() -> Result {
     drop(held);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_server_keeps_its_connection_and_locks() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    let client = lockwright::Client::connect(proxy.url())
+        .lease(24 * SECOND)
+        .await?;
+    let guard = client.lock("a").await?;
+    proxy.delay(1650 * MILLI);
+    assert!(
+        tokio::time::timeout(25 * SECOND, guard.lost())
+            .await
+            .is_err()
+    );
+    guard.unlock().await?;
+    Ok(())
+}

@@ -142,3 +142,16 @@ async fn stale_sentinel_does_not_hide_an_announced_failover() -> Result {
     assert_eq!(new.connection().ok(&["EXISTS", "lockwright:{a}"]).int(), 1);
     Ok(())
 }
+
+#[tokio::test]
+async fn hung_shard_does_not_delay_renewals_on_others() -> Result {
+    let cluster = Cluster::start(3, 0).await;
+    cluster.set("cluster-node-timeout 60000");
+    let client = Client::connect(cluster.url()).lease(2 * SECOND).await?;
+    // `b` hashes to the first node, and `a` to the last.
+    let healthy = client.lock("b").await?;
+    let _hung = client.lock("a").lease(6 * SECOND).await?;
+    cluster.nodes[2].signal("STOP");
+    assert!(timeout(6 * SECOND, healthy.lost()).await.is_err());
+    Ok(())
+}

@@ -10,12 +10,14 @@ use super::polling::Polling;
 use super::token_scale::TokenScale;
 use super::voters::Voters;
 use crate::backend::options::{BackendOptions, Topology, Transport, missing_feature};
+use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 #[cfg(feature = "tls")]
 use crate::tls::TlsOptions;
 use crate::url::{HostPort, Password, Url, fixed_password};
 
-/// How long a server may go without replying, not counting network latency.
+/// How long a server may go without replying, not counting latency, before it counts as
+/// unavailable. The connection policy decides when its socket is closed.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time allowed for opening a connection, and again for authenticating and subscribing. Each
@@ -43,6 +45,7 @@ pub struct ServerConfig {
     pub token_scale: TokenScale,
     pub advice: Advice,
     pub response_timeout: Duration,
+    pub policy: ConnectionPolicy,
     pub polling: Polling,
     #[cfg(feature = "tls")]
     pub tls: Option<TlsOptions>,
@@ -120,6 +123,7 @@ impl ServerConfig {
             token_scale: TokenScale::NATIVE,
             advice: Advice::for_url(url)?,
             response_timeout: RESPONSE_TIMEOUT,
+            policy: ConnectionPolicy::for_lease(options.lease),
             polling: Polling::default(),
             #[cfg(feature = "tls")]
             tls: use_tls.then(|| TlsOptions::from_url(url)).transpose()?,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::{CONNECT_TIMEOUT, Message, Subscription};
@@ -228,6 +228,7 @@ impl Supervisor {
             Discovery::Sentinel(sentinels) => Some(Sentinels::new(sentinels.clone())),
             Discovery::Direct | Discovery::Cluster { .. } => None,
         };
+        let mut backoff = config.policy.backoff();
         loop {
             let started_at = Instant::now();
             let error = match &mut sentinels {
@@ -235,7 +236,11 @@ impl Supervisor {
                 None => self.serve(&config).await.at(&config.address),
             };
             self.publish_failure(error);
-            sleep(reconnect_delay(started_at.elapsed())).await;
+            // Only attempts that fail quickly can overload the server.
+            if started_at.elapsed() > RESPONSE_TIMEOUT {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -278,18 +283,17 @@ impl Supervisor {
         }
         self.has_connected = true;
 
-        let raw = Arc::new(established.connection);
         let socket = Socket {
-            raw: raw.clone(),
+            raw: Arc::new(established.connection),
             config: config.clone(),
             runtime: Handle::current(),
             bulk: OnceLock::new(),
         };
-        let _ = self.state.send_replace(Ok(Arc::new(socket)));
-        (self.listener)(ConnectionEvent::Connected);
+        let socket = Arc::new(socket);
+        self.publish_socket(&socket);
         tokio::select! {
             error = self.deliver_messages(established.subscription) => error,
-            error = self.monitor_health(config, &raw) => error,
+            error = self.monitor_health(&socket) => error,
             () = self.wait_until_subscribable(config), if established.is_subscription_pending => {
                 BackendError::transient("reconnecting to subscribe")
             }
@@ -322,18 +326,39 @@ impl Supervisor {
     }
 
     /// Returns when the server stops replying, or is no longer the primary.
-    async fn monitor_health(&self, config: &ServerConfig, raw: &RawConnection) -> BackendError {
+    async fn monitor_health(&self, socket: &Arc<Socket>) -> BackendError {
+        let Socket { raw, config, .. } = &**socket;
+        let initial_round_trip = raw.round_trip_time();
         loop {
             let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
-            let Some(reply) = raw.while_responsive(pin!(raw.send(HELLO))).await else {
-                return BackendError::transient("request timed out");
+            let sent_at = Instant::now();
+            let mut hello = pin!(raw.send(HELLO));
+            let Some(reply) = raw.while_responsive(hello.as_mut()).await else {
+                // Reported at once, because a replacement could already be granting our locks.
+                let timed_out = BackendError::transient("request timed out");
+                self.publish_failure(timed_out.clone().at(&config.address));
+                if !is_only_slow(config, hello, sent_at).await {
+                    return timed_out;
+                }
+                raw.set_round_trip_time(sent_at.elapsed().min(config.policy.response_timeout / 2));
+                self.publish_socket(socket);
+                self.probe_requested.notify_one();
+                continue;
             };
+            // The allowance for a slow server ends when it recovers.
+            let round_trip = sent_at.elapsed().min(raw.round_trip_time());
+            raw.set_round_trip_time(round_trip.max(initial_round_trip));
             if let Ok(hello) = reply
                 && let Err(error) = handshake::check_server(config, &hello)
             {
                 return error;
             }
         }
+    }
+
+    fn publish_socket(&self, socket: &Arc<Socket>) {
+        let _ = self.state.send_replace(Ok(socket.clone()));
+        (self.listener)(ConnectionEvent::Connected);
     }
 
     fn publish_failure(&self, error: BackendError) {
@@ -351,13 +376,19 @@ impl Supervisor {
     }
 }
 
-/// Returns a random delay, so that clients do not all reconnect at once. An attempt that failed
-/// quickly backs off for longer.
-fn reconnect_delay(attempt_duration: Duration) -> Duration {
-    let max_millis = if attempt_duration > RESPONSE_TIMEOUT {
-        50
-    } else {
-        500
-    };
-    Duration::from_millis(fastrand::u64(..max_millis))
+/// Tells a slow server from a broken socket: the overdue reply arrives before a new connection is
+/// ready.
+async fn is_only_slow(
+    config: &ServerConfig,
+    overdue_hello: impl Future<Output = Result<Vec<String>>>,
+    sent_at: Instant,
+) -> bool {
+    tokio::select! {
+        biased;
+        reply = overdue_hello => {
+            reply.is_ok_and(|hello| handshake::check_server(config, &hello).is_ok())
+        }
+        () = sleep_until(sent_at + config.policy.response_timeout) => false,
+        Ok(_) = RawConnection::connect(config, &[]) => false,
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use super::config::{Discovery, ServerConfig};
+use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Subscription;
 use super::error::{UNSUPPORTED_VERSION, is_out_of_memory};
 use super::raw_connection::RawConnection;
@@ -35,7 +35,7 @@ pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<E
     if is_subscription_pending {
         connected = RawConnection::connect(config, &[]).await;
     }
-    let (mut connection, subscription) = connected?;
+    let (connection, subscription) = connected?;
     let started_at = Instant::now();
     let load_commands =
         scripts::ALL.map(|script| ["SCRIPT", "LOAD", config.polling.select(script).source]);
@@ -60,7 +60,7 @@ pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<E
             voters.register(&config.address.to_string(), run_id)?;
         }
     }
-    connection.set_round_trip_time(started_at.elapsed());
+    connection.set_round_trip_time(started_at.elapsed().min(RESPONSE_TIMEOUT));
 
     let memory = memory.unwrap_or_default().concat();
     Ok(Established {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::config::{Address, RESPONSE_TIMEOUT, ServerConfig};
+use super::config::{Address, ServerConfig};
 use super::driver::{Driver, Subscription};
 use super::error::{UNSUPPORTED_VERSION, classify, error_code};
 use crate::protocol::{BackendError, Result};
@@ -14,13 +14,14 @@ use crate::sync::MutexExt;
 
 /// Extra time to read a reply that arrived while this process was busy or paused.
 const READ_GRACE: Duration = Duration::from_millis(100);
-/// The timeout argument of `WAIT`. It must be less than [`RESPONSE_TIMEOUT`].
+/// The timeout argument of `WAIT`. It must be less than the response timeout.
 const WAIT_TIMEOUT_MILLIS: &str = "500";
 
 pub struct RawConnection {
     pub address: Address,
     driver: Driver,
     response_timeout: Duration,
+    round_trip: Mutex<Duration>,
     last_reply_at: Mutex<Instant>,
     last_wait: tokio::sync::Mutex<WaitResult>,
 }
@@ -47,6 +48,7 @@ impl RawConnection {
             address: config.address.clone(),
             driver,
             response_timeout: config.response_timeout,
+            round_trip: Mutex::default(),
             last_reply_at: Mutex::new(now),
             last_wait: tokio::sync::Mutex::new(WaitResult {
                 sent_at: now,
@@ -56,9 +58,13 @@ impl RawConnection {
         Ok((connection, subscription))
     }
 
-    /// Extends the response timeout for a distant server.
-    pub fn set_round_trip_time(&mut self, round_trip: Duration) {
-        self.response_timeout += 2 * round_trip.min(RESPONSE_TIMEOUT);
+    /// Extends the response timeout for a distant or slow server.
+    pub fn set_round_trip_time(&self, round_trip: Duration) {
+        *self.round_trip.lock_unpoisoned() = round_trip;
+    }
+
+    pub fn round_trip_time(&self) -> Duration {
+        *self.round_trip.lock_unpoisoned()
     }
 
     /// Sends a command on the first poll, and waits for its reply without a timeout.
@@ -85,7 +91,7 @@ impl RawConnection {
         let last_reply_at = || *self.last_reply_at.lock_unpoisoned();
         let mut idle_since = Instant::now();
         loop {
-            let deadline = idle_since + self.response_timeout;
+            let deadline = idle_since + self.response_timeout + 2 * self.round_trip_time();
             if let Ok(output) = timeout_at(deadline, request.as_mut()).await {
                 return Some(output);
             }
