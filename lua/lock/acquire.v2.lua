@@ -1,6 +1,7 @@
 --[[
   acquire: grants the request or queues it. A waiter repeats the call as its periodic recheck, and
            to confirm a handoff.
+  wait:    like `acquire`, from a waiter whose next recheck is up to 11 s away.
   try:     never queues.
   enter:   never queues, and succeeds only if the owner already holds the lock.
 
@@ -35,6 +36,19 @@ local function grant_to_caller(state, request, head)
   return 'granted ' .. token .. (head and redis.call('EXISTS', queue_key) == 1 and ' 1' or ' 0')
 end
 
+-- A crashed writer at the head would block the readers behind it for as long as others read. So the
+-- head gets a liveness lease, which only its own client's rechecks extend.
+local function write_liveness_lease(state, head)
+  local liveness = { ticket = head.ticket, permits = '0', limit = ALL_PERMITS, owner = '' }
+  local is_own = head.ticket == caller_ticket
+  local lease = is_own and operation == 'wait' and RELAXED_LIVENESS_LEASE or waiter_timeout(head.lease)
+  write_hold(state, liveness, lease, state.holds[head.ticket])
+  if not is_own then
+    -- If a delayed call left the head behind, its client does not know the ticket and revokes it.
+    notify('wanted', head.ticket)
+  end
+end
+
 -- Appends the caller to the queue unless it is already waiting.
 local function enqueue(state, head, head_has_lease)
   local position = caller_position()
@@ -48,16 +62,9 @@ local function enqueue(state, head, head_has_lease)
   end
   extend_queue_ttl()
 
-  -- A crashed writer at the head would block the readers behind it for as long as others read. So
-  -- any recheck gives the head a liveness lease, which only its own client's rechecks extend.
   local owns_head = is_recheck and client_of(head.ticket) == client_of(caller_ticket)
   if is_recheck and (owns_head or not head_has_lease) then
-    local liveness = { ticket = head.ticket, permits = '0', limit = ALL_PERMITS, owner = '' }
-    write_hold(state, liveness, HANDOFF_LEASE, state.holds[head.ticket])
-    if position > 0 then
-      -- If a delayed call left the head behind, its client does not know the ticket and revokes it.
-      notify('wanted', head.ticket)
-    end
+    write_liveness_lease(state, head)
   end
 
   if position == 0 then
@@ -94,6 +101,12 @@ local function acquire(request)
   end
   if state.resized and tonumber(request.permits) > tonumber(size_for(state, request)) then
     return 'size ' .. state.resized.size
+  end
+  -- A request that only the queue blocks may never recheck, so it checks on the head at once.
+  if head and not head_has_lease and not state.holds[head.ticket] and can_grant(state, request) then
+    redis.call('HDEL', lock_key, head.ticket) -- allows the next write at maxmemory
+    write_liveness_lease(state, head)
+    head_has_lease = true
   end
   if operation == 'try' then
     return 'busy'

@@ -14,6 +14,12 @@ local function only_ticket()
   end
 end
 
+-- Returns how many ms a waiter with this lease has to show that it is alive. Clients of version 1
+-- do not recheck more often with a short lease, and do not send the leading zero.
+local function waiter_timeout(lease)
+  return lease:find('^0') and math.min(HANDOFF_LEASE, math.floor(lease / 3)) or HANDOFF_LEASE
+end
+
 local function extend_queue_ttl()
   redis.call('PEXPIRE', queue_key, format_int(QUEUE_TTL))
 end
@@ -54,7 +60,7 @@ local function fast_hand_off()
     return
   end
 
-  lease = math.min(HANDOFF_LEASE, tonumber(lease))
+  lease = math.min(waiter_timeout(lease), tonumber(lease))
   local token = format_int(next_token_range(lock_hash[2], true))
   local hold = format_hold(now_ms + lease, ALL_PERMITS, ALL_PERMITS, format_int(now_ms), '')
   redis.call('HDEL', lock_key, caller_ticket)

@@ -11,10 +11,11 @@
       <prefix>{<name>}:queue   the list of waiters (see queue.v2.lua)
 
     ARGV, groups of requests that differ only in lock and ticket, separated by an empty string:
-      operation     acquire | try | enter | all | renew | keep | release | end | transfer |
-                    resize | size
+      operation     acquire | wait | try | enter | all | renew | keep | release | end |
+                    transfer | resize | size
       ticket        <client>:<number>, unique to one attempt, which makes requests idempotent
-      request       <permits> <limit> <lease ms> <owner>. An empty owner is not reentrant
+      request       <permits> <limit> <lease ms> <owner>. An empty owner is not reentrant. A
+                    leading zero on the lease requests short waiter timeouts
       token floor   a lower bound for a new fencing token. A negative value is the negated token
                     that another Redlock server has issued
       ticket...     one for each further request of the group
@@ -34,6 +35,8 @@ local TOKENS_PER_GRANT = 64
 -- Upper bound, in ms, on the first lease after a handoff. The new holder has to confirm the hold
 -- within this time, so a crashed waiter cannot block the lock for a full lease.
 local HANDOFF_LEASE = 5000
+-- The liveness lease, in ms, of a queue head that rechecks with `wait`.
+local RELAXED_LIVENESS_LEASE = 14000
 -- The queue expires this many ms after the last request from a waiter.
 local QUEUE_TTL = 45000
 -- The hash outlives its last lease by QUEUE_TTL to HASH_TTL ms, so it never expires before the

@@ -75,7 +75,7 @@ local function hand_off(state, head)
     head = queue_head()
 
     if is_subscribed(channel) then
-      local lease = math.min(HANDOFF_LEASE, tonumber(waiter.lease))
+      local lease = math.min(waiter_timeout(waiter.lease), tonumber(waiter.lease))
       local token = issue_token(state, waiter)
       write_hold(state, waiter, lease, state.holds[waiter.ticket])
       grants[#grants + 1] = { channel = channel, ticket = waiter.ticket, token = token, lease = lease, follower = head }

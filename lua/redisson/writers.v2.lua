@@ -6,8 +6,8 @@
   Clients of version 1 have only the first subscription.
 ]]
 
--- In ms. Longer than two recheck intervals.
-local HEARTBEAT_TTL = 4000
+-- In ms. Longer than two recheck intervals, and shorter than the lease.
+local HEARTBEAT_TTL = math.min(4000, lease - math.floor(lease / 3))
 local HEARTBEAT_VALUE = 'lockwright-writer'
 
 -- Named like a reader's lease, so that the same ACL patterns cover it.
@@ -15,7 +15,7 @@ local heartbeat_key = lease_key(HEARTBEAT_VALUE, 0)
 
 local function refresh_writer_heartbeat()
   local value = redis.pcall('GET', heartbeat_key)
-  if not value or value == HEARTBEAT_VALUE then
+  if not value or (value == HEARTBEAT_VALUE and redis.call('PTTL', heartbeat_key) < HEARTBEAT_TTL) then
     redis.call('SET', heartbeat_key, HEARTBEAT_VALUE, 'PX', HEARTBEAT_TTL)
   end
 end

@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, sleep_until};
@@ -14,11 +16,14 @@ use crate::owner::Owner;
 use crate::protocol::Kind;
 use crate::sync::MutexExt;
 
+/// Limits the average rate of a client's lookups, which cannot be batched.
+const LOOKUP_INTERVAL_PER_NAME: Duration = Duration::from_millis(30);
+
 #[derive(Default)]
 pub struct Owners {
     slots: Mutex<HashMap<Owner, Arc<OwnerSlot>>>,
-    /// When to look up the lock's holders next. The waiter that has this mutex does so for all.
-    next_lookup: AsyncMutex<Option<Instant>>,
+    /// The waiter that has this mutex looks up the lock's holders for all, once per interval.
+    interval_start: AsyncMutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -50,12 +55,19 @@ impl Owners {
     /// That client may be waiting for them, and sends no event. Every waiter runs this, but only
     /// one request is sent per interval.
     pub async fn watch_remote_holders(&self, session: &Session, name: &str) -> Infallible {
-        let mut next_lookup = self.next_lookup.lock().await;
+        let mut interval_start = self.interval_start.lock().await;
         loop {
-            sleep_until(*next_lookup.get_or_insert(Instant::now() + RECHECK_INTERVAL)).await;
+            let started = *interval_start.get_or_insert_with(Instant::now);
+            // The interval changes as other waiters come and go.
+            while started.elapsed() < lookup_interval(session) {
+                sleep_until(
+                    (started + lookup_interval(session)).min(Instant::now() + RECHECK_INTERVAL),
+                )
+                .await;
+            }
             // The waiters' own requests report any outage.
             let locks = session.backend.inspect(name).await.unwrap_or_default();
-            *next_lookup = None;
+            *interval_start = None;
             let holders = locks
                 .iter()
                 .filter(|lock| lock.name == name)
@@ -67,6 +79,11 @@ impl Owners {
                 .for_each(|slot| slot.acquired.notify_waiters());
         }
     }
+}
+
+fn lookup_interval(session: &Session) -> Duration {
+    let names = session.awaited_names.load(Relaxed) as u32;
+    RECHECK_INTERVAL.max(LOOKUP_INTERVAL_PER_NAME * names)
 }
 
 impl OwnerSlot {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{future, mem};
@@ -50,6 +50,8 @@ pub struct Session {
     pub runtime: Handle,
     /// Makes every waiter repeat its request, or notice that the client is closed.
     pub(super) wake_waiters: Notify,
+    /// The number of names for which a task is queued in the backend.
+    pub(super) awaited_names: AtomicUsize,
     /// The shortest lease requested so far, which paces the watchdog.
     pub(super) shortest_lease: watch::Sender<Duration>,
     /// Every ticket that the backend may know. Ordered, to keep simulations deterministic.
@@ -73,6 +75,7 @@ impl Session {
             config,
             runtime: Handle::current(),
             wake_waiters: Notify::new(),
+            awaited_names: AtomicUsize::new(0),
             tickets: Mutex::default(),
             started: Instant::now(),
             early_renewals,

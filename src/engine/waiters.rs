@@ -1,6 +1,7 @@
 //! What one client's waiters for one lock share: who rechecks, and whether the backend responds.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::AcqRel};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -19,6 +20,7 @@ const OUTAGE_STALE_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub struct Waiters {
+    queued: AtomicUsize,
     last_recheck: Mutex<Option<Recheck>>,
     outage: Mutex<Option<Outage>>,
 }
@@ -37,16 +39,40 @@ struct Outage {
     error: BackendError,
 }
 
+/// Counts a task as queued in the backend, and its name as awaited.
+pub struct Queued<'a> {
+    waiters: &'a Waiters,
+    awaited_names: &'a AtomicUsize,
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        if self.waiters.queued.fetch_sub(1, AcqRel) == 1 {
+            self.awaited_names.fetch_sub(1, AcqRel);
+        }
+    }
+}
+
 impl Waiters {
+    pub fn count_queued<'a>(&'a self, awaited_names: &'a AtomicUsize) -> Queued<'a> {
+        if self.queued.fetch_add(1, AcqRel) == 0 {
+            awaited_names.fetch_add(1, AcqRel);
+        }
+        Queued {
+            waiters: self,
+            awaited_names,
+        }
+    }
+
     /// Returns how long a ticket can postpone its recheck, or `None` if it should send one now.
     ///
     /// The oldest ticket rechecks for all: it is the first to be granted the lock, and any request
     /// makes the backend remove expired holders.
-    pub fn recheck_delay(&self, ticket_sequence: u64) -> Option<Duration> {
+    pub fn recheck_delay(&self, ticket_sequence: u64, interval: Duration) -> Option<Duration> {
         let mut last_recheck = self.last_recheck.lock_unpoisoned();
         let delay = last_recheck
             .filter(|last| last.ticket_sequence < ticket_sequence)
-            .map(|last| RECHECK_INTERVAL.saturating_sub(last.sent_at.elapsed()))
+            .map(|last| interval.saturating_sub(last.sent_at.elapsed()))
             .filter(|delay| !delay.is_zero());
         if delay.is_none() {
             *last_recheck = Some(Recheck {
@@ -107,7 +133,7 @@ mod tests {
                 ticket_sequence: 1,
                 sent_at: Instant::now() - RECHECK_INTERVAL + margin,
             });
-            while let Some(delay) = waiters.recheck_delay(2) {
+            while let Some(delay) = waiters.recheck_delay(2, RECHECK_INTERVAL) {
                 assert!(delay <= margin);
             }
         }

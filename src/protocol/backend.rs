@@ -64,6 +64,11 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether each name's recheck costs a request, and [`Request::is_relaxed`] is honored.
+    fn prefers_relaxed_rechecks(&self) -> bool {
+        false
+    }
+
     /// Checks connectivity and permissions by revoking a ticket that does not exist.
     async fn ping(&self, client_id: &str) -> Result<()> {
         // The client ID serves as a lock name that no other program uses.

@@ -9,11 +9,18 @@ use super::request::{Request, TokenHint};
 use super::{ALL_PERMITS, HANDOFF_LEASE};
 
 /// Encodes a request as `<permits> <limit> <lease ms> <owner>`.
+///
+/// A leading zero on the lease requests short waiter timeouts. Version 1 reads the same number.
 pub fn encode_request(request: &Request) -> String {
     format!(
-        "{} {} {} {}",
+        "{} {} {}{} {}",
         request.permits,
         request.limit,
+        if request.has_short_timeouts() {
+            "0"
+        } else {
+            ""
+        },
         request.lease.as_millis(),
         request.owner.as_deref().unwrap_or_default()
     )

@@ -35,6 +35,10 @@ pub use request::{Kind, Operation, Request, TokenHint};
 /// The waiter may have crashed, so it gets its full lease only by renewing.
 pub const HANDOFF_LEASE: Duration = Duration::from_secs(5);
 
+/// How often a client rechecks while it waits for very many names on a backend that cannot batch
+/// them.
+pub const RELAXED_RECHECK_INTERVAL: Duration = Duration::from_secs(11);
+
 /// How long after a grant a client may keep handing a contended lock between its own tasks.
 pub const LOCAL_HANDOFF_WINDOW: Duration = Duration::from_millis(10);
 

@@ -76,6 +76,11 @@ pub struct Request {
     /// Requests with the same owner re-enter each other's holds.
     pub owner: Option<Arc<str>>,
     pub lease: Duration,
+    /// How long the backend waits for a sign of life from this waiter, at the head of the queue
+    /// and again after a handoff. Both timeouts and the rechecks between them fit into one lease.
+    pub waiter_timeout: Duration,
+    /// The next recheck is up to [`RELAXED_RECHECK_INTERVAL`](super::RELAXED_RECHECK_INTERVAL) away.
+    pub is_relaxed: bool,
     pub token_hint: Option<TokenHint>,
 }
 
@@ -90,6 +95,8 @@ impl Request {
             limit: kind.limit(),
             owner: None,
             lease,
+            waiter_timeout: HANDOFF_LEASE.min(Duration::from_millis(lease.as_millis() as u64 / 3)),
+            is_relaxed: false,
             token_hint: None,
         }
     }
@@ -117,7 +124,13 @@ impl Request {
         self.ticket.replace(':', "/kept:").into()
     }
 
-    /// Returns the initial lease that this ticket gets in a handoff.
+    /// Returns whether the lease is too short for the default waiter timeouts.
+    pub fn has_short_timeouts(&self) -> bool {
+        self.waiter_timeout < HANDOFF_LEASE
+    }
+
+    /// Returns the longest initial lease that this ticket gets in a handoff. The shortest is its
+    /// `waiter_timeout`.
     pub fn handoff_lease(&self) -> Duration {
         HANDOFF_LEASE.min(self.lease)
     }

@@ -6,7 +6,7 @@
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Guard, LockError};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::clients::wait_until_no_locks;
 use crate::harness::{command, connect};
@@ -216,28 +216,5 @@ async fn holder_past_the_limit_is_refused() -> Result {
     assert_refused(semaphore.lock().await, "limit of 10000 holders");
     first.unlock().await?;
     semaphore.lock().await?.unlock().await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_waiters_on_distinct_names_make_few_calls() -> Result {
-    let server = Server::start();
-    let names = || (0..5000).map(|n| n.to_string());
-    let holder = Client::connect(server.url()).lease(600 * SECOND).await?;
-    let _held = holder.lock_all(names()).await?;
-    let client = connect(server.url()).await;
-    for (index, name) in names().enumerate() {
-        tokio::spawn(client.lock(name).lock());
-        // Waiters that arrive at different times must still recheck together.
-        if index % 5 == 0 {
-            sleep(MILLI).await;
-        }
-    }
-    eventually("all waiters", || server.command_calls(&["rpush"]) >= 5000).await;
-    let (started, before) = (Instant::now(), server.script_calls());
-    sleep(6 * SECOND).await;
-    let rate = (server.script_calls() - before) as f64 / started.elapsed().as_secs_f64();
-    println!("{rate:.0} calls per second");
-    assert!(rate < 500.0, "{rate} calls per second");
     Ok(())
 }

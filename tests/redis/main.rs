@@ -23,6 +23,7 @@ mod contention;
 mod data_loss;
 mod degraded_topologies;
 mod foreign_data;
+mod idle_waiters;
 mod many_names;
 mod network;
 mod processes;
@@ -41,6 +42,7 @@ mod time_limits;
 mod tls;
 mod tokens;
 mod upgrade_from_3657dff;
+mod waiter_delay;
 mod watchdog;
 
 const MILLI: Duration = Duration::from_millis(1);

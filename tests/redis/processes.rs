@@ -17,7 +17,7 @@ use crate::{MILLI, Result, SECOND};
 /// The test that worker processes re-execute.
 pub const WORKER_TEST: &str = "processes::killed_holder_expires_after_its_lease";
 
-/// The lease of every client here. It also limits how long a waiter has to claim a handoff.
+/// The lease of every client here. A waiter has a third of it to claim a handoff.
 const LEASE: Duration = Duration::from_secs(2);
 
 /// A waiter's polling interval, plus scheduling delays on a busy machine.
@@ -207,7 +207,7 @@ async fn paused_waiter_blocks_others_for_one_handoff_lease() -> Result {
     wait_for_waiters(&fixture.client, "a", 1).await;
     stopped.signal("STOP");
     guard.unlock().await?;
-    fixture.acquire_after(LEASE).await?.unlock().await?;
+    fixture.acquire_after(LEASE / 3).await?.unlock().await?;
     stopped.signal("CONT");
     stopped.wait_for("acquired").await;
     Ok(())

@@ -5,7 +5,7 @@ use simulation::database::Message;
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, mutate_script, seeds};
 
-use crate::script_versions::LOCK_SCRIPT_V1;
+use crate::script_versions::v1_with_early_liveness_lease;
 use crate::workload::{self, Call, canonical};
 
 /// Returns calls that can be batched, alternating at random between two locks at a time.
@@ -81,7 +81,12 @@ fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_scri
 #[test]
 fn batch_matches_separate_calls_of_version_1() {
     for seed in seeds(20) {
-        compare(seed, &mut requests(seed), LOCK_SCRIPT, LOCK_SCRIPT_V1);
+        compare(
+            seed,
+            &mut requests(seed),
+            LOCK_SCRIPT,
+            &v1_with_early_liveness_lease(),
+        );
     }
 }
 
@@ -122,14 +127,24 @@ fn fast_paths_match_the_general_rules() {
 #[should_panic(expected = "differ")]
 fn detects_a_fast_path_that_overtakes_a_deferred_request() {
     let script = mutate_script("if lock == nil then", "if true then");
-    compare(0, &mut requests(0), &script, LOCK_SCRIPT_V1);
+    compare(
+        0,
+        &mut requests(0),
+        &script,
+        &v1_with_early_liveness_lease(),
+    );
 }
 
 #[test]
 #[should_panic(expected = "differ")]
 fn detects_state_that_is_stale_after_a_renewal() {
     let script = mutate_script("current_lock.state = nil", "");
-    compare(0, &mut requests(0), &script, LOCK_SCRIPT_V1);
+    compare(
+        0,
+        &mut requests(0),
+        &script,
+        &v1_with_early_liveness_lease(),
+    );
 }
 
 #[test]
@@ -163,6 +178,11 @@ fn batch_scans_the_holders_and_the_queue_once() {
 fn detects_a_fast_handoff_that_hides_contention() {
     let script = mutate_script("lease, follower)", "lease, false)");
     for seed in 0..5 {
-        compare(seed, &mut requests(seed), &script, LOCK_SCRIPT_V1);
+        compare(
+            seed,
+            &mut requests(seed),
+            &script,
+            &v1_with_early_liveness_lease(),
+        );
     }
 }

@@ -6,10 +6,27 @@ use simulation::{LOCK_SCRIPT, seeds};
 
 use crate::workload::{self, Coverage, canonical};
 
-pub const LOCK_SCRIPT_V1: &str = include_str!("../../../lua/lock.v1.lua");
+const LOCK_SCRIPT_V1: &str = include_str!("../../../lua/lock.v1.lua");
+
+/// Adds the one rule that only version 2 has: a request that is blocked by nothing but the queue
+/// starts the head's liveness lease. Version 1 starts it on a recheck.
+pub fn v1_with_early_liveness_lease() -> String {
+    const ANCHOR: &str = "if operation == 'try' then return 'busy' end";
+    const RULE: &str = "
+        if first and not lock.is_head_watched and not lock.holds[first.ticket] and admits(me) then
+          redis.call('HDEL', key, first.ticket)
+          hold({ ticket = first.ticket, permits = 0, limit = ALL, owner = '' }, CLAIM)
+          if first.ticket ~= my_ticket then tell('wanted', first.ticket, key) end
+          lock.is_head_watched = true
+        end
+    ";
+    assert_eq!(LOCK_SCRIPT_V1.matches(ANCHOR).count(), 1);
+    LOCK_SCRIPT_V1.replace(ANCHOR, &[RULE, ANCHOR].concat())
+}
 
 #[test]
 fn replies_messages_and_state_are_identical() {
+    let reference = v1_with_early_liveness_lease();
     let mut coverage = Coverage::default();
     for seed in seeds(20) {
         println!("LOCKWRIGHT_SEED={seed}");
@@ -17,7 +34,7 @@ fn replies_messages_and_state_are_identical() {
         let mut v2 = Server::default();
         for call in workload::generate(seed) {
             let reply = call.run(&mut v2, LOCK_SCRIPT);
-            assert_eq!(call.run(&mut v1, LOCK_SCRIPT_V1), reply, "{call:?}");
+            assert_eq!(call.run(&mut v1, &reference), reply, "{call:?}");
             workload::share_contended_flag(&mut v1.db.published);
             assert_eq!(
                 canonical(&v1.db.published),

@@ -84,7 +84,10 @@ fn script_try_bypasses_the_queue() {
 
 #[test]
 fn script_crashed_head_blocks_the_queue() {
-    let script = mutate_script("if is_recheck and", "if false and");
+    let script = mutate_script(
+        "write_hold(state, liveness, lease, state.holds[head.ticket])",
+        "",
+    );
     assert_detected(
         &script,
         None,

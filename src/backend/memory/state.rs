@@ -11,8 +11,8 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
 use crate::protocol::{
-    ALL_PERMITS, Event, Grant, HANDOFF_LEASE, LockInfo, Operation, Reply, Request,
-    TOKENS_PER_GRANT, TicketInfo, TokenHint,
+    ALL_PERMITS, Event, Grant, LockInfo, Operation, Reply, Request, TOKENS_PER_GRANT, TicketInfo,
+    TokenHint,
 };
 
 #[derive(Default)]
@@ -97,7 +97,13 @@ impl LockState {
                 Reply::LimitMismatch(limit)
             }
             _ if caller.request.permits > self.size(requested) => Reply::Size(self.size(requested)),
-            _ => Reply::Busy,
+            _ => {
+                // A request that only the queue blocks may never recheck.
+                if !self.had_heartbeat && self.admits(caller) {
+                    self.expect_heartbeat(caller);
+                }
+                Reply::Busy
+            }
         }
     }
 
@@ -121,20 +127,26 @@ impl LockState {
             // The ticket may still have a heartbeat from an earlier time at the head.
             self.remove_hold(caller.ticket());
         } else if self.queue[0].client() == caller.client() || !self.had_heartbeat {
-            let mut heartbeat = self.queue[0].clone();
-            heartbeat.request.permits = 0;
-            heartbeat.request.lease = HANDOFF_LEASE;
-            self.insert_hold(heartbeat);
-            if position > 0 {
-                // If a delayed request left the head behind, this prompts its client to remove it.
-                self.queue[0].notify_contended();
-            }
+            self.expect_heartbeat(caller);
         }
         if position == 0 {
             self.holders().for_each(Entry::notify_contended);
         }
         Reply::Queued {
             position: position as u64,
+        }
+    }
+
+    /// Gives the head of the queue a limited time to recheck.
+    fn expect_heartbeat(&mut self, caller: &Entry) {
+        let mut heartbeat = self.queue[0].clone();
+        heartbeat.request.permits = 0;
+        heartbeat.request.lease = heartbeat.request.waiter_timeout;
+        self.insert_hold(heartbeat);
+        self.had_heartbeat = true;
+        if self.queue[0].ticket() != caller.ticket() {
+            // If a delayed request left the head behind, this prompts its client to remove it.
+            self.queue[0].notify_contended();
         }
     }
 
@@ -252,7 +264,7 @@ impl LockState {
             if head.events.is_closed() {
                 continue;
             }
-            head.request.lease = head.request.handoff_lease();
+            head.request.lease = head.request.waiter_timeout;
             let grant = self.grant(&head);
             is_contended = grant.is_contended;
             granted.push((head, grant));

@@ -198,6 +198,10 @@ impl Backend for RedisBackend {
         self.polling.is_enabled()
     }
 
+    fn prefers_relaxed_rechecks(&self) -> bool {
+        !self.router.allows_multi_key_calls() && !self.polling.is_enabled()
+    }
+
     async fn ping(&self, client_id: &str) -> Result<()> {
         let name = ping::reachable_name(&self.router, &self.keys, client_id);
         let request = Request::for_ticket(&name, &format!("{client_id}:0"));

@@ -1,9 +1,10 @@
 //! One ticket's requests, from acquire to release.
 //!
 //! A [`Hold`] owns a ticket, whether it is still queued or already granted, and releases it on
-//! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, and
-//! [`tokens`] issues fencing tokens to the tasks that use the hold.
+//! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`recheck`]
+//! paces it, and [`tokens`] issues fencing tokens to the tasks that use the hold.
 
+mod recheck;
 mod tokens;
 mod transfer;
 mod wait;

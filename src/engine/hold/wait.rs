@@ -3,26 +3,15 @@
 use std::mem;
 use std::pin::pin;
 use std::sync::PoisonError;
-use std::time::Duration;
 
 use tokio::runtime::{self, Handle};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Hold;
 use crate::engine::session::{RETRY_DELAY, ReplyFuture};
-use crate::engine::waiters::{MIN_OUTAGE, RECHECK_INTERVAL, Waiters};
+use crate::engine::waiters::{MIN_OUTAGE, Waiters};
 use crate::error::LockError;
 use crate::protocol::{BackendError, Operation, Reply, Request, Result};
-
-/// How long a ticket relies on the rechecks of older tickets. Only its own request restores its
-/// queue entry after the backend has lost its data.
-const MAX_RECHECK_DELEGATION: Duration = Duration::from_secs(30);
-
-/// A client's rechecks are aligned to this tick, so that the backend can batch them.
-const RECHECK_TICK: Duration = Duration::from_millis(250);
-
-/// On a backend without events, a waiter polls after this long for each place up to its own.
-const POLL_DELAY_PER_POSITION: Duration = Duration::from_millis(50);
 
 /// Receives a waiter's queue position.
 pub type PositionCallback = dyn Fn(u64) + Send + Sync;
@@ -72,6 +61,7 @@ impl Hold {
             .max(MIN_OUTAGE)
             .min(session.config.unavailable_after);
         let mut last_position = 0;
+        let mut counted = None;
         let may_queue = wait.deadline > Instant::now();
         let mut session_woken = pin!(session.wake_waiters.notified());
         // A queue position inherited from another task needs no request if it is recent.
@@ -79,6 +69,7 @@ impl Hold {
             may_queue && self.ticket.is_waiting() && !self.time_to_recheck().is_zero();
         loop {
             if mem::take(&mut is_queued) {
+                counted.get_or_insert_with(|| wait.waiters.count_queued(&session.awaited_names));
                 tokio::select! {
                     biased;
                     () = self.ticket.woken() => {}
@@ -161,8 +152,11 @@ impl Hold {
         if self.in_flight().is_none() {
             let backend = self.session.backend.clone();
             let sent_at = ticket.now();
+            let relaxed = self.choose_recheck_pace();
             let reply = self.session.send(Box::pin(async move {
-                backend.call(operation, &ticket.request).await
+                backend
+                    .call(operation, relaxed.as_deref().unwrap_or(&ticket.request))
+                    .await
             }))?;
             *self.in_flight() = Some(InFlight {
                 reply,
@@ -197,36 +191,6 @@ impl Hold {
         self.in_flight
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn time_to_recheck(&self) -> Duration {
-        let Some(queued_at) = self.queued_at else {
-            return Duration::ZERO;
-        };
-        let past_tick = (queued_at - self.session.started).as_nanos() % RECHECK_TICK.as_nanos();
-        queued_at + RECHECK_INTERVAL - Duration::from_nanos(past_tick as u64) - Instant::now()
-    }
-
-    /// Completes when this ticket should repeat its request.
-    async fn recheck_due(&self, wait: &Wait<'_>, position: u64) {
-        if self.session.backend.needs_polling() {
-            let places = u32::try_from(position + 1).unwrap_or(u32::MAX);
-            // A handoff must be confirmed before its lease expires.
-            let longest = RECHECK_INTERVAL.min(self.ticket.request.lease / 2);
-            let delay = longest.min(POLL_DELAY_PER_POSITION * places);
-            return sleep_until(self.queued_at.unwrap_or(wait.started) + delay).await;
-        }
-        sleep(self.time_to_recheck()).await;
-        // Only a ticket's own request reveals its position.
-        if wait.on_queued.is_some() {
-            return;
-        }
-        let delegate = async {
-            while let Some(delay) = wait.waiters.recheck_delay(self.ticket.sequence) {
-                sleep(delay).await;
-            }
-        };
-        let _ = timeout(MAX_RECHECK_DELEGATION, delegate).await;
     }
 
     fn too_heavy(&self, size: u32) -> LockError {

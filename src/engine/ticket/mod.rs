@@ -43,6 +43,8 @@ pub struct Ticket {
     pub keep_requested: AtomicBool,
     /// The watchdog is waiting for the reply to a renewal.
     pub is_renewing: AtomicBool,
+    /// The waiter has announced a long recheck interval.
+    pub is_relaxed: AtomicBool,
     /// The highest fencing token issued to a task. Tokens are positive, so it starts at zero.
     pub last_token: AtomicI64,
     /// How many independent releases were sent. Retries do not count.
@@ -64,6 +66,7 @@ impl Ticket {
             sequence,
             keep_requested: AtomicBool::new(false),
             is_renewing: AtomicBool::new(false),
+            is_relaxed: AtomicBool::new(false),
             last_token: AtomicI64::new(0),
             clock,
             changed: Notify::new(),
@@ -95,7 +98,7 @@ impl Ticket {
                 // A later reply proves nothing: a handoff may have come and expired in between, and
                 // its event may still arrive.
                 Phase::Waiting { lease_start }
-                    if now < expiry(*lease_start, self.request.handoff_lease()) =>
+                    if now < expiry(*lease_start, self.request.waiter_timeout) =>
                 {
                     *lease_start = sent_at;
                 }
@@ -184,7 +187,13 @@ impl Ticket {
     }
 
     pub fn on_contended(&self) {
-        self.update(|state, _| state.is_contended = true);
+        self.update(|state, now| {
+            state.is_contended = true;
+            // The backend is checking that the head is alive, and the next recheck would be too late.
+            if state.is_waiting() && self.is_relaxed.load(Relaxed) {
+                state.recheck_requested_at = Some(now);
+            }
+        });
     }
 
     /// Contention can no longer be observed, so stop sharing the hold or serving its cached value.

@@ -24,8 +24,9 @@ pub enum LockCommand {
 }
 
 impl LockCommand {
-    fn wire_name(self) -> &'static str {
+    fn wire_name(self, request: &Request) -> &'static str {
         match self {
+            Self::Apply(Operation::Acquire) if request.is_relaxed => "wait",
             Self::Apply(operation) => operation.wire_name(),
             Self::AcquireAll => "all",
         }
@@ -73,7 +74,7 @@ impl Executor {
             let uses_hint = command.extends_hold() || matches!(hint, Some(TokenHint::Match(_)));
             keys.extend(self.keys.lock_and_queue(&request.lock));
             items.push(Item {
-                operation: command.wire_name(),
+                operation: command.wire_name(request),
                 request,
                 token_floor: if uses_hint {
                     codec::encode_token_hint(hint.map(|hint| self.token_scale.to_stored(hint)))

@@ -1,10 +1,18 @@
 //! Collecting a majority of votes, and agreeing on a fencing token.
 
+use std::time::Duration;
+
 use tokio::time::timeout;
 
 use super::member::Member;
 use super::voting::Members;
 use crate::protocol::{BackendError, Grant, Operation, Reply, Request, Result, TokenHint};
+
+/// Returns the initial lease of a vote. If a waiter is paused with some votes, they must expire and
+/// the next waiter must notice within one lease.
+pub fn vote_lease(request: &Request) -> Duration {
+    request.handoff_lease().min(request.lease * 9 / 10)
+}
 
 /// Requests one vote after another, until there is a majority or a member reports a conflict.
 pub async fn acquire(members: &Members, operation: Operation, request: &Request) -> Result<Reply> {
@@ -13,7 +21,7 @@ pub async fn acquire(members: &Members, operation: Operation, request: &Request)
         return Err(members.no_quorum(Vec::new()));
     }
     let mut request = Request {
-        lease: request.handoff_lease(),
+        lease: vote_lease(request),
         ..request.clone()
     };
 

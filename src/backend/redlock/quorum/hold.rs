@@ -1,5 +1,6 @@
 //! Renewing, keeping and releasing a hold.
 
+use super::acquire::vote_lease;
 use super::voting::{Members, Responses};
 use crate::protocol::{Operation, Reply, Request, Result, TokenHint};
 
@@ -63,7 +64,7 @@ pub async fn keep(members: &Members, request: &Request) -> Result<Reply> {
 pub async fn release(members: &Members, operation: Operation, request: &Request) -> Result<Reply> {
     // A queue entry is found by its full text, which includes the lease that `acquire` requested.
     let request = Request {
-        lease: request.handoff_lease(),
+        lease: vote_lease(request),
         ..request.clone()
     };
     let responses = members.broadcast(operation, &request).await;

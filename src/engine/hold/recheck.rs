@@ -1,0 +1,95 @@
+//! When a waiter repeats its request.
+//!
+//! A recheck shows that the waiter is alive, makes the backend remove crashed clients, and makes
+//! up for a lost event.
+//!
+//! | Situation | Interval |
+//! |---|---|
+//! | By default | [`RECHECK_INTERVAL`] |
+//! | A lease under 15 s | A tenth of the lease, at most 500 ms |
+//! | Very many names that cannot be batched | [`RELAXED_RECHECK_INTERVAL`] |
+//! | A backend without events | Shorter towards the head of the queue |
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{Hold, Wait};
+use crate::engine::waiters::RECHECK_INTERVAL;
+use crate::protocol::{RELAXED_RECHECK_INTERVAL, Request};
+
+/// How long a ticket relies on the rechecks of older tickets. Only its own request restores its
+/// queue entry after the backend has lost its data.
+const MAX_DELEGATION: Duration = Duration::from_secs(30);
+
+/// A client's rechecks are aligned to ticks, so that the backend can batch them.
+const TICKS_PER_INTERVAL: u32 = 6;
+
+/// On a backend without events, a waiter polls after this long for each place up to its own.
+const POLL_DELAY_PER_POSITION: Duration = Duration::from_millis(50);
+
+/// At the default interval, this many names cause about 400 requests a second.
+const MAX_NAMES_AT_FULL_RATE: usize = 600;
+
+/// The longest that a relaxed waiter can delay others if it crashes.
+const MIN_LEASE_TO_RELAX: Duration = Duration::from_secs(30);
+
+impl Hold {
+    /// Decides when to recheck after the next request. Returns that request if it is a relaxed one.
+    pub(super) fn choose_recheck_pace(&self) -> Option<Box<Request>> {
+        let request = &self.ticket.request;
+        let is_relaxed = self.session.awaited_names.load(Relaxed) > MAX_NAMES_AT_FULL_RATE
+            && request.lease >= MIN_LEASE_TO_RELAX
+            && self.session.backend.prefers_relaxed_rechecks();
+        self.ticket.is_relaxed.store(is_relaxed, Relaxed);
+        is_relaxed.then(|| {
+            Box::new(Request {
+                is_relaxed,
+                ..request.clone()
+            })
+        })
+    }
+
+    fn recheck_interval(&self) -> Duration {
+        let request = &self.ticket.request;
+        if self.ticket.is_relaxed.load(Relaxed) {
+            RELAXED_RECHECK_INTERVAL
+        } else if request.has_short_timeouts() {
+            request.handoff_lease() / 10
+        } else {
+            RECHECK_INTERVAL
+        }
+    }
+
+    pub(super) fn time_to_recheck(&self) -> Duration {
+        let Some(queued_at) = self.queued_at else {
+            return Duration::ZERO;
+        };
+        let interval = self.recheck_interval();
+        let tick = interval.min(RECHECK_INTERVAL) / TICKS_PER_INTERVAL;
+        let past_tick = (queued_at - self.session.started).as_nanos() % tick.as_nanos();
+        queued_at + interval - Duration::from_nanos(past_tick as u64) - Instant::now()
+    }
+
+    /// Completes when this ticket should repeat its request.
+    pub(super) async fn recheck_due(&self, wait: &Wait<'_>, position: u64) {
+        let interval = self.recheck_interval();
+        if self.session.backend.needs_polling() {
+            let places = u32::try_from(position + 1).unwrap_or(u32::MAX);
+            let delay = interval.min(POLL_DELAY_PER_POSITION * places);
+            return sleep_until(self.queued_at.unwrap_or(wait.started) + delay).await;
+        }
+        sleep(self.time_to_recheck()).await;
+        // Only a ticket's own request reveals its position.
+        if wait.on_queued.is_some() {
+            return;
+        }
+        let delegate = async {
+            while let Some(delay) = wait.waiters.recheck_delay(self.ticket.sequence, interval) {
+                sleep(delay).await;
+            }
+        };
+        let _ = timeout(MAX_DELEGATION, delegate).await;
+    }
+}

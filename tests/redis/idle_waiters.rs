@@ -1,0 +1,83 @@
+//! 5,000 idle waiters of one client cause fewer than 500 script calls a second.
+
+use std::time::Duration;
+
+use lockwright::{Client, Owner};
+use tokio::time::{Instant, sleep};
+
+use crate::harness::connect;
+use crate::support::cluster::Cluster;
+use crate::support::server::Server;
+use crate::support::time::eventually;
+use crate::{MILLI, Result, SECOND};
+
+const WAITERS: u64 = 5000;
+
+/// Queues a waiter on each of many names, every other one with an owner, and observes the server.
+async fn assert_few_calls(url: String, server: &Server, window: Duration) -> Result {
+    let names = || (0..WAITERS).map(|number| number.to_string());
+    let holder = Client::connect(url.clone()).lease(600 * SECOND).await?;
+    let _held = holder.lock_all(names()).await?;
+    let client = connect(url.clone()).await;
+    for (index, name) in names().enumerate() {
+        let lock = client.lock(name).lock();
+        match index % 2 {
+            0 => tokio::spawn(lock),
+            _ => tokio::spawn(async { Owner::new().scope(lock).await }),
+        };
+        // Waiters that arrive at different times must still recheck together.
+        if index % 5 == 0 {
+            sleep(MILLI).await;
+        }
+    }
+    let enqueued = || server.command_calls(&["rpush"]);
+    eventually("all waiters", || enqueued() >= WAITERS).await;
+
+    sleep(2 * SECOND).await;
+
+    let (started, before) = (Instant::now(), server.script_calls());
+    sleep(window).await;
+    let rate = (server.script_calls() - before) as f64 / started.elapsed().as_secs_f64();
+    println!("{rate:.0} calls per second");
+    assert!(rate < 500.0, "{rate} calls per second");
+
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_server_batches_rechecks() -> Result {
+    let server = Server::start();
+    assert_few_calls(server.url(), &server, 6 * SECOND).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: run by scripts/nightly crowd"]
+async fn cluster_rechecks_less_often() -> Result {
+    let cluster = Cluster::start(1, 0).await;
+    assert_few_calls(cluster.url(), &cluster.nodes[0], 22 * SECOND).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relaxed_waiters_keep_their_positions() -> Result {
+    let cluster = Cluster::start(1, 0).await;
+    let server = &cluster.nodes[0];
+    let names = || (0..700).map(|number| number.to_string());
+    let holder = Client::connect(cluster.url()).lease(600 * SECOND).await?;
+    let _held = holder.lock_all(names().chain(["last".into()])).await?;
+    let client = connect(cluster.url()).await;
+    let enqueued = || server.command_calls(&["rpush"]);
+    names().for_each(|name| drop(tokio::spawn(client.lock(name).lock())));
+    eventually("all waiters", || enqueued() == 700).await;
+    sleep(3 * SECOND).await;
+
+    // The second client's recheck gives the first 5 s to respond.
+    tokio::spawn(client.lock("last").lock());
+    eventually("the last waiter", || enqueued() == 701).await;
+    tokio::spawn(connect(cluster.url()).await.lock("last").lock());
+    let before = server.script_calls();
+    sleep(11 * SECOND).await;
+    let calls = server.script_calls() - before;
+    assert!(calls < 2 * 700, "{calls} calls");
+    assert_eq!(enqueued(), 702, "a live waiter was evicted");
+    Ok(())
+}
