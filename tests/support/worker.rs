@@ -28,7 +28,7 @@ impl Worker {
     pub fn start(test: &str, config: &str) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("path of the test binary"));
         command
-            .args(["--exact", test, "--nocapture"])
+            .args(["--exact", test, "--nocapture", "--include-ignored"])
             .env(CONFIG_VARIABLE, config);
         Self::run(command)
     }

@@ -132,3 +132,53 @@ async fn execute(server: &Service, sql: &str) -> u64 {
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Postgres>("deployments::postgres::keeps_its_guarantees");
 }
+
+/// The same deployment with a known bug: a release commits asynchronously even if it hands the
+/// lock off, so a failover can forget the new holder.
+struct WithoutDurableHandoffs(Postgres);
+
+impl Deployment for WithoutDurableHandoffs {
+    type Fault = Fault;
+
+    const FAULTS: &[Fault] = &[Fault::SplitBrain];
+
+    async fn start() -> Self {
+        let deployment = Postgres::start().await;
+        lockwright::Client::connect(deployment.primary.url())
+            .await
+            .expect("install the schema");
+        let sql = "CREATE OR REPLACE FUNCTION lockwright.require_durable_commit_v2()
+            RETURNS void LANGUAGE plpgsql AS 'BEGIN END'";
+        execute(&deployment.primary, sql).await;
+        Self(deployment)
+    }
+
+    fn url(&self, worker: usize) -> String {
+        self.0.url(worker)
+    }
+
+    fn before_handoff(&mut self, fault: Fault) {
+        self.0.before_handoff(fault);
+    }
+
+    async fn inject(&mut self, fault: Fault, target: Target) {
+        self.0.inject(fault, target).await;
+    }
+}
+
+/// Whether one failover exposes the bug depends on timing, so this allows several runs.
+#[test]
+#[ignore = "long: run by scripts/nightly mutation"]
+#[should_panic(expected = "Exclusion")]
+fn checker_detects_handoffs_that_are_not_durable() {
+    let runs = if crate::support::worker::config().is_some() {
+        1
+    } else {
+        10
+    };
+    for _ in 0..runs {
+        crate::supervisor::run::<WithoutDurableHandoffs>(
+            "deployments::postgres::checker_detects_handoffs_that_are_not_durable",
+        );
+    }
+}
