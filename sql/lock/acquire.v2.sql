@@ -69,6 +69,28 @@ BEGIN
     RETURN 'queued ' || waiters_ahead;
 END $$;
 
+-- The fast path for a waiter's periodic request. Every operation admits all waiters that fit, so
+-- the queue cannot move unless a row has expired. Returns NULL if the full rules have to run.
+CREATE OR REPLACE FUNCTION lockwright.recheck_v2(request lockwright.ticket, handoff_lease interval)
+RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    is_unchanged boolean;
+BEGIN
+    SELECT max(place) FILTER (WHERE token IS NULL AND ticket = request.ticket),
+        count(token) > 0 AND bool_and(ends > clock_timestamp() AND CASE
+            WHEN token IS NULL
+                THEN lockwright.waiter_deadline_v2(since, lease, handoff_lease) > clock_timestamp()
+            ELSE owner <> request.owner AND total = request.total -- see rejection_v2
+        END)
+    INTO request.place, is_unchanged
+    FROM lockwright.ticket WHERE lock = request.lock;
+
+    IF is_unchanged AND request.place IS NOT NULL AND request.permits <= lockwright.size_v2(request) THEN
+        RETURN lockwright.confirm_queued_v2(request);
+    END IF;
+    RETURN NULL;
+END $$;
+
 -- Replies `granted`, `queued`, `busy`, `deadlock`, `limit` or `size`.
 CREATE OR REPLACE FUNCTION lockwright.acquire_v2(
     request lockwright.ticket, handoff_lease interval, may_queue boolean
@@ -77,6 +99,7 @@ DECLARE
     own_place bigint;
     own_row lockwright.ticket;
     rejection text;
+    reply text;
 BEGIN
     IF NOT EXISTS (SELECT FROM lockwright.ticket WHERE lock = request.lock)
         AND request.permits <= lockwright.size_v2(request)
@@ -85,7 +108,12 @@ BEGIN
     END IF;
 
     PERFORM lockwright.allow_async_commit_v2();
-    PERFORM lockwright.record_heartbeat_v2(request);
+    IF lockwright.record_heartbeat_v2(request) AND may_queue THEN
+        reply := lockwright.recheck_v2(request, handoff_lease);
+        IF reply IS NOT NULL THEN
+            RETURN reply;
+        END IF;
+    END IF;
     PERFORM lockwright.remove_expired_v2(request.lock, handoff_lease);
     own_place := lockwright.enqueue_v2(request);
     PERFORM lockwright.admit_waiters_v2(request.lock, handoff_lease, own_place);
@@ -97,6 +125,9 @@ BEGIN
     rejection := lockwright.rejection_v2(request, may_queue);
     IF rejection IS NOT NULL THEN
         DELETE FROM lockwright.ticket WHERE place = own_place;
+        IF may_queue THEN -- it may have had waiters behind it
+            PERFORM lockwright.admit_waiters_v2(request.lock, handoff_lease, caller_place => NULL);
+        END IF;
         RETURN rejection;
     END IF;
     RETURN lockwright.confirm_queued_v2(own_row);

@@ -20,10 +20,13 @@ BEGIN
 END $$;
 
 -- Executes one operation. The operations and replies are those of docs/protocol.md.
+--
+-- The table is usually almost empty when it is analyzed. A cached sequential scan would then make
+-- a burst of locks cost quadratic time. Unlike bitmap scans, index scans also prune dead entries.
 CREATE OR REPLACE FUNCTION lockwright.lock_v2(
     operation text, name text, ticket text, permits int, total int, lease_ms int, owner text,
     handoff_lease_ms int
-) RETURNS text LANGUAGE plpgsql AS $$
+) RETURNS text LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
     handoff_lease interval := handoff_lease_ms * interval '1 ms';
     request lockwright.ticket;
@@ -49,4 +52,11 @@ BEGIN
         WHEN 'size' THEN RETURN 'size ' || lockwright.size_v2(request);
         ELSE RAISE 'unknown lock operation "%" (upgrade the lockwright schema)', operation;
     END CASE;
+END $$;
+
+-- Planning a statement costs more than running it. PostgreSQL 11 lacks this setting.
+DO $$ BEGIN
+    IF current_setting('plan_cache_mode', true) IS NOT NULL THEN
+        ALTER FUNCTION lockwright.lock_v2 SET plan_cache_mode = force_generic_plan;
+    END IF;
 END $$;

@@ -16,13 +16,16 @@ $$;
 
 -- Records a heartbeat for all of a client's waiters, because only the oldest one rechecks often.
 -- Other recent rows are skipped, or a burst of requests would cause a quadratic number of writes.
+-- Returns false if it changed no row, in which case the request is not queued.
 CREATE OR REPLACE FUNCTION lockwright.record_heartbeat_v2(request lockwright.ticket)
-RETURNS void LANGUAGE plpgsql AS $$
+RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE lockwright.ticket SET since = clock_timestamp()
+    UPDATE lockwright.ticket SET since = clock_timestamp(),
+        ends = CASE ticket WHEN request.ticket THEN clock_timestamp() + interval '1 minute' ELSE ends END
     WHERE lock = request.lock AND token IS NULL
         AND starts_with(ticket, lockwright.client_prefix_v2(request.ticket))
         AND (ticket = request.ticket OR since < clock_timestamp() - interval '250 ms');
+    RETURN FOUND;
 END $$;
 
 -- Deletes a lock's expired rows and notifies their clients. A hold that a fenced transaction has

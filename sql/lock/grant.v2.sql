@@ -65,14 +65,15 @@ DECLARE
     waiter lockwright.ticket;
 BEGIN
     LOOP
+        -- `+ 0` keeps the planner from walking the primary key through the rows of all locks.
         SELECT * INTO waiter FROM lockwright.ticket candidate
         WHERE lock = name AND token IS NULL
             AND (
-                place = (SELECT min(place) FROM lockwright.ticket WHERE lock = name AND token IS NULL)
+                place = (SELECT min(place + 0) FROM lockwright.ticket WHERE lock = name AND token IS NULL)
                 OR owner IN (SELECT owner FROM lockwright.ticket WHERE lock = name AND token IS NOT NULL)
             )
             AND lockwright.admits_v2(candidate)
-        ORDER BY place LIMIT 1;
+        ORDER BY place + 0 LIMIT 1;
         EXIT WHEN NOT FOUND;
 
         IF waiter.place = caller_place THEN

@@ -22,14 +22,20 @@ CREATE OR REPLACE FUNCTION lockwright.inspect_v2(pattern text)
 RETURNS SETOF text LANGUAGE sql AS $$
     SELECT lockwright.allow_async_commit_v2();
 
-    WITH active AS (
-        SELECT * FROM lockwright.ticket candidate
-        WHERE lock LIKE replace(regexp_replace(pattern, '([\\%_])', '\\\1', 'g'), '*', '%')
-            AND CASE
-                WHEN ends > clock_timestamp() THEN true
-                WHEN token IS NULL OR xmax = 0 THEN false -- a row lock always sets xmax
-                ELSE lockwright.is_fenced_v2(candidate)
-            END
+    WITH matching AS (
+        -- An exact name can use the index.
+        SELECT *, candidate, xmax AS locker FROM lockwright.ticket candidate
+        WHERE strpos(pattern, '*') = 0 AND lock = pattern
+        UNION ALL
+        SELECT *, candidate, xmax FROM lockwright.ticket candidate
+        WHERE strpos(pattern, '*') > 0
+            AND lock LIKE replace(regexp_replace(pattern, '([\\%_])', '\\\1', 'g'), '*', '%')
+    ), active AS (
+        SELECT * FROM matching WHERE CASE
+            WHEN ends > clock_timestamp() THEN true
+            WHEN token IS NULL OR locker = 0 THEN false -- a row lock always sets xmax
+            ELSE lockwright.is_fenced_v2(candidate)
+        END
     )
     SELECT line FROM (
         SELECT DISTINCT lock, 0, 0, 'lock ' || lock FROM active

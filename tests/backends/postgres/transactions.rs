@@ -196,3 +196,20 @@ async fn assert_rechecks_are_batched(waiters: i64) -> Result {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn requests_use_indexes_after_a_small_table_was_analyzed() -> Result {
+    let database = Database::start().await?;
+    database.client().await?;
+    database.call_v1("acquire", "holder:1").await?;
+    database.execute("ANALYZE lockwright.ticket; BEGIN").await?;
+    let scans = "SELECT pg_stat_get_xact_numscans('lockwright.ticket'::regclass)";
+    let before: i64 = database.value(scans).await?;
+    for operation in ["acquire", "acquire", "renew", "release"] {
+        for ticket in ["holder:1", "waiter:1"] {
+            database.call_v1(operation, ticket).await?;
+        }
+    }
+    assert_eq!(database.value::<i64>(scans).await?, before);
+    Ok(())
+}
