@@ -118,7 +118,10 @@ async fn invalid_url_or_option() {
         "postgres://HOST/d?replicas=1",
         "etcd://:sesame@HOST",
         "etcd://open|sesame",
-        "zookeeper://:sesame@HOST",
+        "etcd://HOST/sesame",
+        "zookeeper://HOST?replicas=1",
+        "zookeeper://HOST?acl=sesame",
+        "zookeeper://HOST?jute_maxbuffer=sesame",
         &long_name,
     ] {
         errors.push(connect_error(url.replace("HOST", &host)).await);
@@ -312,10 +315,7 @@ async fn zookeeper_refusals() -> Result<Vec<LockError>> {
     let owner = Owner::new();
     let guard = owner.scope(client.lock("a")).await?;
     let other = Client::connect(server.url()).await?;
-    let raw = zookeeper_client::Client::connect(&loopback(server.port())).await?;
-    let persistent =
-        zookeeper_client::CreateMode::Persistent.with_acls(zookeeper_client::Acls::anyone_all());
-    raw.create("/a%value", b"theirs", &persistent).await?;
+    support::service::zookeeper_shell(server.port(), &["create /a%value theirs"]);
     Ok(vec![
         client.fenced("a").get().await.unwrap_err(),
         owner.scope(other.lock("a")).await.unwrap_err(),

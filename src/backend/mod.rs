@@ -52,8 +52,8 @@ pub enum BackendKind {
     Redlock(Transport),
     Redisson(Topology, Transport),
     Postgres,
-    Etcd,
-    ZooKeeper,
+    Etcd(Transport),
+    ZooKeeper(Transport),
 }
 
 impl BackendKind {
@@ -86,8 +86,10 @@ impl BackendKind {
             "redisson-sentinel" => Self::Redisson(Sentinel, Tcp),
             "redissons-sentinel" => Self::Redisson(Sentinel, Tls),
             "postgres" | "postgresql" => Self::Postgres,
-            "etcd" => Self::Etcd,
-            "zookeeper" => Self::ZooKeeper,
+            "etcd" => Self::Etcd(Tcp),
+            "etcds" => Self::Etcd(Tls),
+            "zookeeper" => Self::ZooKeeper(Tcp),
+            "zookeepers" => Self::ZooKeeper(Tls),
             "redisson-cluster" | "redissons-cluster" => {
                 let base = scheme.trim_end_matches("-cluster");
                 return Err(ConnectError::invalid(format!(
@@ -125,7 +127,10 @@ impl BackendKind {
 
     /// Returns whether locks are stored in another library's format, which has no namespace.
     pub fn shares_locks_with_other_libraries(self) -> bool {
-        matches!(self, Self::Redisson(..) | Self::Etcd | Self::ZooKeeper)
+        matches!(
+            self,
+            Self::Redisson(..) | Self::Etcd(_) | Self::ZooKeeper(_)
+        )
     }
 
     /// Opens the backend. Connection failures are reported by its first request.
@@ -151,9 +156,9 @@ impl BackendKind {
             #[cfg(feature = "postgres")]
             Self::Postgres => postgres::open(&mut url, options),
             #[cfg(feature = "etcd")]
-            Self::Etcd => etcd::open(&url, options),
+            Self::Etcd(transport) => etcd::open(&mut url, options, transport),
             #[cfg(feature = "zookeeper")]
-            Self::ZooKeeper => zookeeper::open(&url, options),
+            Self::ZooKeeper(transport) => zookeeper::open(&mut url, options, transport),
 
             #[cfg(not(feature = "driver"))]
             Self::Redis(..) | Self::Redlock(_) | Self::Redisson(..) => {
@@ -162,9 +167,9 @@ impl BackendKind {
             #[cfg(not(feature = "postgres"))]
             Self::Postgres => Err(options::missing_feature("postgres")),
             #[cfg(not(feature = "etcd"))]
-            Self::Etcd => Err(options::missing_feature("etcd")),
+            Self::Etcd(_) => Err(options::missing_feature("etcd")),
             #[cfg(not(feature = "zookeeper"))]
-            Self::ZooKeeper => Err(options::missing_feature("zookeeper")),
+            Self::ZooKeeper(_) => Err(options::missing_feature("zookeeper")),
         }?;
         url.reject_unused_options()?;
         Ok(handle)

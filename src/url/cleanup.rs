@@ -64,7 +64,7 @@ fn significant_whitespace<'a>(kind: BackendKind, url: &str, whitespace: &'a str)
     let without_line_ending = whitespace.trim_end_matches(['\r', '\n']);
     match (last_option, kind) {
         (Some("sentinel_password"), _) | (None, BackendKind::Memory) => whitespace,
-        (None, BackendKind::ZooKeeper) if has_path => whitespace,
+        (None, BackendKind::ZooKeeper(Transport::Tcp)) if has_path => whitespace,
         (Some("ca" | "cert" | "key"), _) | (None, BackendKind::Postgres) => without_line_ending,
         (None, _) if kind.transport() == Some(Transport::Unix) => without_line_ending,
         _ => "",

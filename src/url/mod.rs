@@ -175,7 +175,8 @@ impl Url {
             "URL option number {position} is unknown, repeated or not valid for this scheme: \
              expected lease, \
              unavailable_after, namespace, name, db, replicas, ca, cert, key, tls_name, \
-             skip_verify, polling, token_scale, sentinel_user or sentinel_password",
+             skip_verify, polling, token_scale, acl, jute_maxbuffer, \
+             sentinel_user or sentinel_password",
         )))
     }
 }

@@ -1,5 +1,6 @@
 //! Real servers for the PostgreSQL, etcd, ZooKeeper and Redisson backends.
 
+use std::borrow::Borrow;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -83,12 +84,28 @@ impl Service {
         Self::start(&ETCD, Vec::new())
     }
 
+    /// Each flag has the form `--name=value`, and replaces the default of that name.
+    pub fn etcd_with(flags: &[&str]) -> Self {
+        Self::start_with_files(&ETCD, Vec::new(), &[("flags", &flags.join("\n"))])
+    }
+
     pub fn etcd_cluster() -> [Self; 3] {
         Self::cluster(&ETCD)
     }
 
     pub fn zookeeper() -> Self {
         Self::start(&ZOOKEEPER, Vec::new())
+    }
+
+    /// Adds lines to the server's configuration file.
+    pub fn zookeeper_with(settings: &str) -> Self {
+        Self::zookeeper_member(0, settings)
+    }
+
+    /// Starts a member of the ensemble that `settings` describes.
+    pub fn zookeeper_member(id: usize, settings: &str) -> Self {
+        let files = [("extra", settings), ("data/myid", &id.to_string())];
+        Self::start_with_files(&ZOOKEEPER, Vec::new(), &files)
     }
 
     pub fn zookeeper_cluster() -> [Self; 3] {
@@ -115,9 +132,20 @@ impl Service {
     }
 
     fn start(kind: &'static Kind, peer_ports: Vec<u16>) -> Self {
+        Self::start_with_files(kind, peer_ports, &[])
+    }
+
+    /// First writes `files`, given as relative path and content, to the server's directory.
+    fn start_with_files(kind: &'static Kind, peer_ports: Vec<u16>, files: &[(&str, &str)]) -> Self {
         // Prefer tmpfs, because etcd syncs to disk on every write.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let dir = dir.expect("create the data directory");
+        for (name, content) in files {
+            let path = dir.path().join(name);
+            std::fs::create_dir_all(path.with_file_name(""))
+                .and_then(|()| std::fs::write(path, content))
+                .expect("write the configuration");
+        }
         // Retry, because another process may bind the port before the server does.
         for _ in 0..20 {
             let port = free_port();
@@ -278,7 +306,7 @@ fn redis(_: &Path, port: u16, _: &[u16]) -> Command {
 }
 
 /// For a cluster, `peers` holds this member's peer port followed by those of all members.
-fn etcd(_: &Path, port: u16, peers: &[u16]) -> Command {
+fn etcd(dir: &Path, port: u16, peers: &[u16]) -> Command {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let standalone = [free_port()];
     let (own, all) = peers.split_first().unwrap_or((&standalone[0], &standalone));
@@ -287,27 +315,50 @@ fn etcd(_: &Path, port: u16, peers: &[u16]) -> Command {
         .iter()
         .map(|port| format!("{}={}", name(*port), url(*port)))
         .collect();
+    let flags = std::fs::read_to_string(dir.join("flags")).unwrap_or_default();
+    let client_url = if flags.contains("--cert-file") {
+        format!("https://127.0.0.1:{port}")
+    } else {
+        url(port)
+    };
     let mut command = Command::new("etcd");
-    command.args([
-        "--data-dir=data",
-        "--name",
-        &name(*own),
-        "--initial-cluster",
-        &all.join(","),
-    ]);
-    command.args([
-        "--listen-client-urls",
-        &url(port),
-        "--advertise-client-urls",
-        &url(port),
-    ]);
-    command.args([
-        "--listen-peer-urls",
-        &url(*own),
-        "--initial-advertise-peer-urls",
-        &url(*own),
-    ]);
+    command.arg("--data-dir=data").args(flags.lines());
+    for (flag, default) in [
+        ("--name=", name(*own)),
+        ("--initial-cluster=", all.join(",")),
+        ("--listen-client-urls=", client_url.clone()),
+        ("--advertise-client-urls=", client_url),
+        ("--listen-peer-urls=", url(*own)),
+        ("--initial-advertise-peer-urls=", url(*own)),
+    ] {
+        if !flags.contains(flag) {
+            command.arg(format!("{flag}{default}"));
+        }
+    }
     command
+}
+
+/// TLS needs two parts of Netty that the manifest of Debian's jar omits.
+const ZOOKEEPER_CLASS_PATH: &str = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar:\
+    /usr/share/java/netty-codec.jar:/usr/share/java/netty-transport-native-unix-common.jar";
+
+/// Runs commands in ZooKeeper's own shell, and returns their output. The session is left open, so
+/// its ephemeral znodes last for 30 s.
+pub fn zookeeper_shell(port: u16, commands: &[impl Borrow<str>]) -> String {
+    let script = tempfile::NamedTempFile::new().expect("create the script");
+    std::fs::write(&script, commands.join("\n") + "\n").expect("write the script");
+    let output = Command::new("java")
+        .args(["-XX:TieredStopAtLevel=1", "-cp", ZOOKEEPER_CLASS_PATH])
+        .args([
+            "org.apache.zookeeper.ZooKeeperMain",
+            "-server",
+            &format!("127.0.0.1:{port}"),
+        ])
+        .stdin(script.reopen().expect("open the script"))
+        .output()
+        .expect("java must be installed");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// A short tick allows short session timeouts. Cluster members use the same pair of peer ports on
@@ -317,6 +368,7 @@ fn zookeeper(dir: &Path, port: u16, peers: &[u16]) -> Command {
         "dataDir=data\nclientPortAddress=127.0.0.1\nclientPort={port}\ntickTime=500\nmaxSessionTimeout=40000\n\
          maxClientCnxns=0\nadmin.enableServer=false\ninitLimit=20\nsyncLimit=4\n"
     );
+    settings += &std::fs::read_to_string(dir.join("extra")).unwrap_or_default();
     if let [own, all @ ..] = peers {
         for (id, peer) in all.iter().enumerate() {
             settings += &format!("server.{id}=127.0.0.{}:{}:{}\n", id + 1, all[0], all[1]);
@@ -329,10 +381,7 @@ fn zookeeper(dir: &Path, port: u16, peers: &[u16]) -> Command {
     }
     std::fs::write(dir.join("settings"), settings).expect("write the configuration");
     let mut command = Command::new("java");
-    command.args([
-        "-cp",
-        "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar",
-    ]);
+    command.args(["-cp", ZOOKEEPER_CLASS_PATH]);
     command.args([
         "-Xmx256m",
         "org.apache.zookeeper.server.quorum.QuorumPeerMain",

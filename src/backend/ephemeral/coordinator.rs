@@ -6,10 +6,13 @@ use async_trait::async_trait;
 use futures_util::future::{BoxFuture, join_all};
 
 use super::queue::{Node, Queue, WatchTarget};
-use crate::protocol::{BackendError, Capabilities, Feature, Request, Result};
+use crate::backend::policy::ConnectionPolicy;
+use crate::protocol::{BackendError, Capabilities, Check, Feature, Request, Result};
 
-/// The time allowed for one operation, including all of its round trips.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Returns the time allowed for one operation, which may have to wait for a new connection.
+pub fn operation_timeout(policy: ConnectionPolicy) -> Duration {
+    policy.connect_timeout + policy.response_timeout
+}
 
 pub fn timed_out() -> BackendError {
     BackendError::transient("request timed out")
@@ -19,6 +22,20 @@ pub fn foreign_data(path: &str) -> BackendError {
     BackendError::Permanent(format!(
         "found another application's data in {path:?} \
          (use a different name or namespace, or move that data)"
+    ))
+}
+
+/// Compares a version such as `3.5.9` with the oldest supported major and minor version.
+pub fn check_version(service: &str, version: &str, oldest: [u32; 2]) -> Check {
+    let numbers = version
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok());
+    if numbers.ge(oldest) {
+        return Check::Passed(format!("{service} {version} is supported"));
+    }
+    let [major, minor] = oldest;
+    Check::Failed(format!(
+        "{service} {version} is not supported (use {major}.{minor} or later)"
     ))
 }
 
@@ -33,8 +50,20 @@ pub struct Session {
 pub struct Watch {
     /// The queue, read after the watch was set.
     pub queue: Queue,
-    /// Resolves on the next change, or when the watch fails.
-    pub changed: BoxFuture<'static, ()>,
+    pub changed: Change,
+}
+
+/// Resolves on the next change. It must fail if changes can no longer be observed, because waiters
+/// rely on it instead of polling.
+pub type Change = BoxFuture<'static, Result<()>>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum EnqueueError {
+    /// The node does not exist and never will, so it needs no deletion.
+    #[error(transparent)]
+    Rejected(BackendError),
+    #[error(transparent)]
+    Uncertain(#[from] BackendError),
 }
 
 pub struct VersionedValue {
@@ -69,6 +98,13 @@ impl FencedValue {
 pub trait Coordinator: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
 
+    /// Returns how many bytes the node paths of one session may add up to.
+    fn path_budget(&self) -> Option<usize> {
+        None
+    }
+
+    async fn diagnose(&self) -> Result<Vec<Check>>;
+
     /// Returns the current session, or starts a new one if it has expired.
     async fn session(&self) -> Result<Session>;
 
@@ -76,7 +112,17 @@ pub trait Coordinator: Send + Sync + 'static {
     fn new_node_path(&self, request: &Request) -> String;
 
     /// Creates a node at the end of the queue, and returns the queue.
-    async fn enqueue(&self, session: Session, request: &Request, path: &str) -> Result<Queue>;
+    async fn enqueue(
+        &self,
+        session: Session,
+        request: &Request,
+        path: &str,
+    ) -> Result<Queue, EnqueueError>;
+
+    /// Guesses whether a queue is empty, on a service where that is cheaper than `read_queue`.
+    async fn appears_empty(&self, _session: Session, _request: &Request) -> Result<bool> {
+        Ok(false)
+    }
 
     /// Reads the queue that `request` belongs in. The read must be linearizable.
     async fn read_queue(&self, session: Session, request: &Request) -> Result<Queue>;
@@ -95,7 +141,7 @@ pub trait Coordinator: Send + Sync + 'static {
         .await)
     }
 
-    async fn watch(&self, request: &Request, target: WatchTarget<'_>) -> Result<Watch>;
+    async fn watch(&self, request: &Request, target: &WatchTarget) -> Result<Watch>;
 
     /// Triggers the watches on a node without changing its data or its position.
     async fn touch(&self, path: &str) -> Result<()>;

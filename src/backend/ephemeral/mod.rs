@@ -5,17 +5,21 @@
 //! the holders are the longest prefix of the queue whose permits fit within the limit.
 //!
 //! * Only a linearizable read proves a grant. A watch merely prompts a waiter to read again.
+//! * A waiter's rechecks are answered locally until its watch fires or fails.
 //! * A node name is used for one create request only, so a delayed request cannot restore a node.
 //! * A session outlives its tickets, so the client itself deletes nodes whose lease has expired.
 //! * A caller may suspend a request at any await. Once its node has expired, it creates nothing.
 //!
 //! Start with `queue.rs` for the rule and `operations.rs` for its use. A service implements
-//! [`Coordinator`].
+//! [`Coordinator`], and connects through [`transport`].
 
 mod coordinator;
+mod lifetime;
 mod operations;
 mod queue;
 mod registry;
+mod shared_reads;
+pub mod transport;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -23,20 +27,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::{join, join_all};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub use self::coordinator::{
-    Coordinator, FencedValue, Session, VersionedValue, Watch, foreign_data,
+    Change, Coordinator, EnqueueError, FencedValue, Session, VersionedValue, Watch, check_version,
+    foreign_data,
 };
-use self::coordinator::{REQUEST_TIMEOUT, timed_out};
+use self::coordinator::{operation_timeout, timed_out};
 use self::operations::Operations;
 pub use self::queue::{Node, Queue, TicketData, WatchTarget};
-use self::registry::Registry;
+use self::registry::{ExpiredNode, Registry};
+pub use self::shared_reads::SharedReads;
+use super::policy::ConnectionPolicy;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, FencedWrite, LockInfo, Operation, Reply, Request, Result,
+    Backend, BackendHandle, Capabilities, Check, FencedWrite, LockInfo, Operation, Reply, Request,
+    Result,
 };
 
 const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,15 +54,15 @@ const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 pub fn open(coordinator: impl Coordinator, address: String, lease: Duration) -> BackendHandle {
     let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
     let runtime = Handle::current();
-    let registry = Arc::new(Registry::new(runtime.clone()));
-    let interval = MAX_MAINTENANCE_INTERVAL.min(lease / 4);
-    let maintenance = runtime.spawn(maintain(coordinator.clone(), registry.clone(), interval));
+    let registry = Arc::new(Registry::new(runtime.clone(), coordinator.path_budget()));
+    let maintenance = runtime.spawn(maintain(coordinator.clone(), registry.clone(), lease));
     let (sender, events) = unbounded_channel();
     let operations = Operations {
         coordinator: coordinator.clone(),
         registry,
         events: sender,
         runtime,
+        policy: ConnectionPolicy::for_lease(lease),
     };
     let backend = Arc::new(EphemeralBackend {
         coordinator,
@@ -73,7 +82,7 @@ struct EphemeralBackend {
 
 impl EphemeralBackend {
     async fn with_timeout<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
-        timeout(REQUEST_TIMEOUT, request)
+        timeout(operation_timeout(self.operations.policy), request)
             .await
             .unwrap_or_else(|_| Err(timed_out()))
             .map_err(|error| error.at(&self.address))
@@ -125,6 +134,10 @@ impl Backend for EphemeralBackend {
             .collect())
     }
 
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        self.with_timeout(self.coordinator.diagnose()).await
+    }
+
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {
         self.with_timeout(async {
             loop {
@@ -154,14 +167,25 @@ impl Backend for EphemeralBackend {
 }
 
 /// Keeps the session alive, and deletes the nodes of expired tickets.
-async fn maintain(coordinator: Arc<dyn Coordinator>, registry: Arc<Registry>, interval: Duration) {
-    loop {
-        let _ = timeout(REQUEST_TIMEOUT, coordinator.session()).await;
-        for expired in registry.release_expired() {
-            if let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, coordinator.delete(&expired.path)).await {
-                registry.finish_release(&expired.ticket, &expired.path);
-            }
+async fn maintain(coordinator: Arc<dyn Coordinator>, registry: Arc<Registry>, lease: Duration) {
+    let interval = MAX_MAINTENANCE_INTERVAL.min(lease / 4);
+    let limit = operation_timeout(ConnectionPolicy::for_lease(lease));
+    let keep_alive = async {
+        loop {
+            let _ = timeout(limit, coordinator.session()).await;
+            sleep(interval).await;
         }
-        let _ = timeout(interval, registry.next_expiry()).await;
-    }
+    };
+    let delete = async |expired: ExpiredNode| {
+        if let Ok(Ok(_)) = timeout(limit, coordinator.delete(&expired.path)).await {
+            registry.finish_release(&expired.ticket, &expired.path);
+        }
+    };
+    let sweep = async {
+        loop {
+            join_all(registry.release_expired().into_iter().map(&delete)).await;
+            let _ = timeout(interval, registry.next_expiry()).await;
+        }
+    };
+    join(keep_alive, sweep).await;
 }

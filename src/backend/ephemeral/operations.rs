@@ -8,10 +8,11 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::timeout;
 
-use super::coordinator::{Coordinator, REQUEST_TIMEOUT, Session, timed_out};
+use super::coordinator::{Coordinator, EnqueueError, Session, operation_timeout, timed_out};
 use super::queue::{Node, Placement, Queue, Status, has_capacity};
 use super::registry::{NodeState, Registry};
 use super::watcher::Watcher;
+use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{
     BackendError, Event, Feature, Grant, HANDOFF_LEASE, MAX_LEASE, Operation, Reply, Request,
     Result, TOKENS_PER_GRANT,
@@ -23,6 +24,7 @@ pub struct Operations {
     pub events: UnboundedSender<Event>,
     /// The client's runtime, which may outlive that of a caller.
     pub runtime: Handle,
+    pub policy: ConnectionPolicy,
 }
 
 /// What an acquire does if the lock is not available.
@@ -56,13 +58,20 @@ impl Operations {
 
     async fn acquire(&self, request: &Request, if_busy: IfBusy) -> Result<Reply> {
         let session = self.session().await?;
+        if if_busy == IfBusy::Wait
+            && let Some(position) = self.registry.watched_position(&request.ticket, session)
+        {
+            return Ok(Reply::Queued { position });
+        }
         let request = &limit_lease(request, session);
         let state = self.registry.state(&request.ticket);
         let mut queue = match state {
             Some(state) if state == NodeState::active_in(session) => {
                 self.coordinator.read_queue(session, request).await?
             }
-            None if if_busy == IfBusy::Fail || request.owner.is_some() => {
+            None if if_busy == IfBusy::Fail
+                && !self.coordinator.appears_empty(session, request).await? =>
+            {
                 self.read_after_own_releases(session, request, if_busy)
                     .await?
             }
@@ -70,16 +79,20 @@ impl Operations {
             _ => Queue::default(),
         };
 
-        let may_enqueue = if_busy == IfBusy::Wait || has_capacity(&queue.nodes, request);
+        let may_enqueue = if_busy == IfBusy::Wait || has_capacity(queue.nodes.iter(), request);
         if may_enqueue && queue.locate(request).is_none() {
             if state.is_some() {
                 // An earlier attempt's node may belong to an old session, or still be in flight.
                 self.release(request).await?;
             }
-            let path = self.coordinator.new_node_path(request);
-            let gate = self.registry.register(request, session, path.clone());
-            queue = gate
-                .run(self.coordinator.enqueue(session, request, &path))
+            queue = self.enqueue(session, request).await?;
+        }
+        if if_busy == IfBusy::Wait
+            && self.reason_not_to_wait(request, &queue, if_busy).is_some()
+            && queue.locate(request).is_some_and(|own| !own.is_holding())
+        {
+            queue = self
+                .read_after_own_releases(session, request, if_busy)
                 .await?;
         }
 
@@ -93,6 +106,21 @@ impl Operations {
             return rejection;
         }
         self.confirm(request, session, queue)
+    }
+
+    async fn enqueue(&self, session: Session, request: &Request) -> Result<Queue> {
+        let path = self.coordinator.new_node_path(request);
+        let gate = self.registry.register(request, session, path.clone())?;
+        let result = gate
+            .run(self.coordinator.enqueue(session, request, &path))
+            .await;
+        result.map_err(|error| match error {
+            EnqueueError::Rejected(error) => {
+                self.registry.forget(&request.ticket, &path);
+                error
+            }
+            EnqueueError::Uncertain(error) => error,
+        })
     }
 
     /// Reads the queue until this client's in-flight releases no longer affect the outcome.
@@ -120,7 +148,7 @@ impl Operations {
                 data.owner == request.owner_or_ticket() || data.limit != request.limit
             });
             let causes_busy = if_busy == IfBusy::Fail
-                && !has_capacity(&queue.nodes, request)
+                && !has_capacity(queue.nodes.iter(), request)
                 && has_capacity(live, request);
             if !causes_rejection && !causes_busy {
                 return Ok(queue);
@@ -179,7 +207,7 @@ impl Operations {
         }
     }
 
-    /// Reports a ticket's status in `queue`, and restarts its expiry and its watcher.
+    /// Reports a ticket's status in `queue`, postpones its expiry and keeps it watched.
     fn confirm(&self, request: &Request, session: Session, queue: Queue) -> Result<Reply> {
         let node_lost = || BackendError::transient("the ticket's queue node was deleted");
         let placement = queue.locate(request).ok_or_else(node_lost)?;
@@ -194,15 +222,14 @@ impl Operations {
             }
             Status::Waiting { position } => (Reply::Queued { position }, MAX_LEASE),
         };
-        let path = placement.path.to_owned();
         let watcher = Watcher {
             coordinator: self.coordinator.clone(),
             events: self.events.clone(),
             request: request.clone(),
+            backoff: self.policy.backoff(),
+            target: Arc::new(Some(placement.watch.clone()).into()),
         };
-        let is_active =
-            self.registry
-                .extend(&request.ticket, session, path, lease, watcher.run(queue));
+        let is_active = self.registry.extend(session, placement, lease, watcher);
         is_active.then_some(reply).ok_or_else(node_lost)
     }
 
@@ -268,9 +295,10 @@ impl Operations {
         if let Some(result) = (&mut session).now_or_never() {
             return result;
         }
+        let limit = operation_timeout(self.policy);
         let task = self
             .runtime
-            .spawn(async move { timeout(REQUEST_TIMEOUT, session).await });
+            .spawn(async move { timeout(limit, session).await });
         match task.await {
             Ok(Ok(result)) => result,
             _ => Err(timed_out()),

@@ -1,17 +1,19 @@
 //! Derives holders, waiters and watches from the order of a lock's nodes. This module does no I/O.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::protocol::{ALL_PERMITS, Kind, LockInfo, Request, TicketInfo};
 
 /// A snapshot of one lock's nodes, oldest first.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Queue {
-    pub nodes: Vec<Node>,
+    pub nodes: Arc<Vec<Node>>,
     /// The service's revision at the time of the read. Fencing tokens are derived from it.
     pub revision: i64,
 }
 
+#[derive(Clone)]
 pub struct Node {
     pub lock: String,
     /// Tells independent queues of one lock name apart, on a service that has them.
@@ -22,6 +24,7 @@ pub struct Node {
 }
 
 /// What a node records about its ticket: `<ticket> <permits> <limit> <owner>`.
+#[derive(Clone)]
 pub struct TicketData {
     pub ticket: String,
     pub permits: u32,
@@ -31,11 +34,13 @@ pub struct TicketData {
 }
 
 /// Where a ticket is in a queue.
-pub struct Placement<'a> {
+#[derive(Clone)]
+pub struct Placement {
     pub status: Status,
     /// The path of the ticket's own node.
-    pub path: &'a str,
-    pub watch: WatchTarget<'a>,
+    pub path: String,
+    pub watch: WatchTarget,
+    pub has_successor: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,10 +49,10 @@ pub enum Status {
     Waiting { position: u64 },
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum WatchTarget<'a> {
+#[derive(Clone, PartialEq, Eq)]
+pub enum WatchTarget {
     Queue,
-    Node(&'a str),
+    Node(String),
 }
 
 impl Queue {
@@ -64,7 +69,7 @@ impl Queue {
     /// | A waiter behind a conflicting node | The nearest such node | Its release |
     /// | The first waiter for permits | The queue | Any release |
     /// | A later waiter for permits | The previous waiter | Its grant, signalled by a touch |
-    pub fn locate(&self, request: &Request) -> Option<Placement<'_>> {
+    pub fn locate(&self, request: &Request) -> Option<Placement> {
         let nodes = &self.nodes;
         let index = nodes
             .iter()
@@ -88,8 +93,11 @@ impl Queue {
         };
         Some(Placement {
             status,
-            path: &nodes[index].path,
-            watch: watched.map_or(WatchTarget::Queue, |node| WatchTarget::Node(&node.path)),
+            path: nodes[index].path.clone(),
+            has_successor: index + 1 < nodes.len(),
+            watch: watched.map_or(WatchTarget::Queue, |node| {
+                WatchTarget::Node(node.path.clone())
+            }),
         })
     }
 
@@ -100,7 +108,7 @@ impl Queue {
     }
 }
 
-impl Placement<'_> {
+impl Placement {
     pub fn is_holding(&self) -> bool {
         matches!(self.status, Status::Holding { .. })
     }

@@ -3,21 +3,32 @@
 use std::collections::HashMap;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
-use super::coordinator::Session;
+use super::coordinator::{EnqueueError, Session};
+use super::lifetime::Lifetime;
+use super::queue::{Placement, Status};
+use super::watcher::{CurrentTarget, Watcher};
 use crate::protocol::{BackendError, Request, Result};
 use crate::sync::MutexExt;
 
+/// A watch does not reveal a waiter's position, so the waiter reads its queue again now and then.
+/// The interval grows with the number of nodes, which limits a client to ten such reads a second.
+const POSITION_AGE_PER_NODE: Duration = Duration::from_millis(100);
+const MIN_POSITION_AGE: Duration = Duration::from_secs(1);
+
+/// The length prefix and the sequence number that the service adds to a path.
+const PATH_OVERHEAD_BYTES: usize = 15;
+
 pub struct Registry {
+    /// One permit per byte. See `Coordinator::path_budget`.
+    path_budget: Arc<Semaphore>,
     by_ticket: Mutex<HashMap<Arc<str>, OwnNode>>,
     expiry: Arc<Notify>,
     /// The client's runtime. A caller's runtime may shut down before the hold ends.
@@ -44,9 +55,28 @@ impl NodeState {
 struct OwnNode {
     state: NodeState,
     path: String,
-    /// The node expires when this task finishes. Each request for the ticket replaces it.
+    /// The node expires when this task finishes.
     lifetime: Lifetime,
     creation: CreationGate,
+    watched: Option<Watched>,
+    _path_bytes: OwnedSemaphorePermit,
+}
+
+/// The latest placement of a node that has a watcher.
+struct Watched {
+    placement: Placement,
+    target: CurrentTarget,
+    read_at: Instant,
+    /// Jittered, so that waiters that arrived together do not read together.
+    max_age_per_node: Duration,
+}
+
+impl Watched {
+    /// Returns whether the running watcher also serves `newer`.
+    fn covers(&self, newer: &Placement) -> bool {
+        self.placement.is_holding() == newer.is_holding()
+            && self.target.lock_unpoisoned().as_ref() == Some(&newer.watch)
+    }
 }
 
 impl OwnNode {
@@ -66,7 +96,10 @@ pub struct CreationGate {
 }
 
 impl CreationGate {
-    pub async fn run<T>(&self, create: impl Future<Output = Result<T>>) -> Result<T> {
+    pub async fn run<T>(
+        &self,
+        create: impl Future<Output = Result<T, EnqueueError>>,
+    ) -> Result<T, EnqueueError> {
         let mut create = pin!(create);
         poll_fn(|cx| {
             // Held during the poll, so that any request it sends precedes the node's deletion.
@@ -74,7 +107,8 @@ impl CreationGate {
             if *is_closed {
                 return Poll::Ready(Err(BackendError::transient(
                     "the ticket's queue node expired",
-                )));
+                )
+                .into()));
             }
             create.as_mut().poll(cx)
         })
@@ -88,8 +122,12 @@ pub struct ExpiredNode {
 }
 
 impl Registry {
-    pub fn new(runtime: Handle) -> Self {
+    pub fn new(runtime: Handle, path_budget: Option<usize>) -> Self {
+        let path_budget = path_budget
+            .unwrap_or(usize::MAX)
+            .min(Semaphore::MAX_PERMITS);
         Self {
+            path_budget: Arc::new(Semaphore::new(path_budget)),
             by_ticket: Mutex::default(),
             expiry: Arc::default(),
             runtime,
@@ -101,10 +139,28 @@ impl Registry {
     }
 
     /// Records a node before it is created, so that it is deleted even if the reply is lost.
-    pub fn register(&self, request: &Request, session: Session, path: String) -> CreationGate {
+    pub fn register(
+        &self,
+        request: &Request,
+        session: Session,
+        path: String,
+    ) -> Result<CreationGate> {
+        let size = (path.len() + PATH_OVERHEAD_BYTES) as u32;
+        let path_bytes = self
+            .path_budget
+            .clone()
+            .try_acquire_many_owned(size)
+            .map_err(|_| {
+                BackendError::Permanent(format!(
+                    "the client's session has no room for another node path of {size} bytes \
+                 (use shorter names and owners, or spread the locks over several clients)"
+                ))
+            })?;
         let gate = CreationGate::default();
         let node = OwnNode {
             creation: gate.clone(),
+            watched: None,
+            _path_bytes: path_bytes,
             state: NodeState::active_in(session),
             path,
             lifetime: self.spawn(request.lease, pending()),
@@ -112,28 +168,56 @@ impl Registry {
         self.by_ticket
             .lock_unpoisoned()
             .insert(request.ticket.clone(), node);
-        gate
+        Ok(gate)
     }
 
-    /// Records a node's final path, and keeps the node until `watcher` ends or `lease` has passed.
+    /// Records a node's placement, and keeps the node until its watcher ends or `lease` has passed.
     /// Returns `false` if the ticket is no longer active in `session`, or has a newer node.
     pub fn extend(
         &self,
-        ticket: &str,
         session: Session,
-        path: String,
+        placement: Placement,
         lease: Duration,
-        watcher: impl Future<Output = ()> + Send + 'static,
+        watcher: Watcher,
     ) -> bool {
-        match self.by_ticket.lock_unpoisoned().get_mut(ticket) {
-            Some(node)
-                if node.state == NodeState::active_in(session) && path.starts_with(&node.path) =>
-            {
-                node.path = path;
-                node.lifetime = self.spawn(lease, watcher);
-                true
+        let mut by_ticket = self.by_ticket.lock_unpoisoned();
+        let Some(node) = by_ticket.get_mut(&watcher.request.ticket).filter(|node| {
+            node.state == NodeState::active_in(session) && placement.path.starts_with(&node.path)
+        }) else {
+            return false;
+        };
+        let target = match node.watched.take() {
+            Some(watched) if watched.covers(&placement) && node.lifetime.extend(lease) => {
+                watched.target
             }
-            _ => false,
+            _ => {
+                let target = watcher.target.clone();
+                node.lifetime = self.spawn(lease, watcher.run(placement.clone()));
+                target
+            }
+        };
+        node.path.clone_from(&placement.path);
+        node.watched = Some(Watched {
+            placement,
+            target,
+            read_at: Instant::now(),
+            max_age_per_node: POSITION_AGE_PER_NODE.mul_f64(1.0 + fastrand::f64()),
+        });
+        true
+    }
+
+    /// Returns a waiter's position, if it is recent and the watch shows that it is still waiting.
+    pub fn watched_position(&self, ticket: &str, session: Session) -> Option<u64> {
+        let by_ticket = self.by_ticket.lock_unpoisoned();
+        let node = by_ticket.get(ticket)?;
+        let watched = node.watched.as_ref()?;
+        let max_age = MIN_POSITION_AGE.max(watched.max_age_per_node * by_ticket.len() as u32);
+        let is_current = node.state == NodeState::active_in(session)
+            && watched.target.lock_unpoisoned().is_some()
+            && watched.read_at.elapsed() < max_age;
+        match watched.placement.status {
+            Status::Waiting { position } if is_current => Some(position),
+            _ => None,
         }
     }
 
@@ -145,6 +229,14 @@ impl Registry {
         // If the release fails and is not retried, the node expires instead.
         node.lifetime = self.spawn(expires_after, pending());
         Some(node.path.clone())
+    }
+
+    /// Forgets a node that was never created.
+    pub fn forget(&self, ticket: &str, path: &str) {
+        let mut by_ticket = self.by_ticket.lock_unpoisoned();
+        if by_ticket.get(ticket).is_some_and(|node| node.path == path) {
+            by_ticket.remove(ticket);
+        }
     }
 
     /// Forgets a deleted node, unless its ticket has created another one in the meantime.
@@ -192,33 +284,6 @@ impl Registry {
     }
 
     fn spawn(&self, limit: Duration, work: impl Future<Output = ()> + Send + 'static) -> Lifetime {
-        let ended = Arc::new(AtomicBool::new(false));
-        let task = self.runtime.spawn({
-            let (ended, expiry) = (ended.clone(), self.expiry.clone());
-            async move {
-                let _ = timeout(limit, work).await;
-                ended.store(true, SeqCst);
-                expiry.notify_one();
-            }
-        });
-        Lifetime { task, ended }
-    }
-}
-
-struct Lifetime {
-    task: JoinHandle<()>,
-    /// Set before the expiry is announced, which `JoinHandle::is_finished` would not be.
-    ended: Arc<AtomicBool>,
-}
-
-impl Lifetime {
-    fn has_ended(&self) -> bool {
-        self.ended.load(SeqCst)
-    }
-}
-
-impl Drop for Lifetime {
-    fn drop(&mut self) {
-        self.task.abort();
+        Lifetime::spawn(&self.runtime, limit, work, self.expiry.clone())
     }
 }

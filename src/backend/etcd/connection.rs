@@ -1,202 +1,276 @@
-//! A gRPC client that uses one etcd member at a time, and moves on when it becomes unavailable.
+//! One authenticated gRPC connection to an etcd member.
 
 use std::future::ready;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper::http::uri::{PathAndQuery, Uri};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use tokio::time::timeout;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status, Streaming};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::error;
 use super::proto::{
-    DeleteRangeResponse, KeyRange, LeaseGrantRequest, LeaseRequest, LeaseResponse, PutRequest,
-    RangeResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
+    AuthenticateRequest, AuthenticateResponse, KeyRange, WatchRequest, WatchResponse,
 };
-use crate::error::ConnectError;
+use crate::backend::ephemeral::Change;
+use crate::backend::ephemeral::transport::{
+    Connected, Credentials, Dialer, Liveness, Protocol, connection_lost, transport_error,
+};
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
-const DEFAULT_PORT: u16 = 2379;
-/// How long a member may take to reply before the next one is used.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A watch is normally idle, so only HTTP/2 pings reveal that its member hangs.
-const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// Read only for the response header. The key does not need to exist.
-const QUORUM_PROBE_KEY: &str = "lockwright:probe";
+#[derive(Clone)]
+pub struct Connector {
+    pub dialer: Dialer,
+    pub credentials: Option<Credentials>,
+    /// A key that the client may read. It does not need to exist.
+    pub probe_key: String,
+    pub response_timeout: Duration,
+}
 
+impl Connector {
+    pub fn origin(&self, HostPort { host, port }: &HostPort) -> Option<Uri> {
+        let scheme = if matches!(self.dialer, Dialer::Tcp) {
+            "http"
+        } else {
+            "https"
+        };
+        let uri = if host.contains(':') {
+            format!("{scheme}://[{host}]:{port}")
+        } else {
+            format!("{scheme}://{host}:{port}")
+        };
+        uri.parse().ok()
+    }
+}
+
+#[async_trait]
+impl Protocol for Connector {
+    type Client = Arc<Connection>;
+
+    async fn connect(&mut self, member: &HostPort) -> Result<Connected<Self::Client>> {
+        let stream = TokioIo::new(self.dialer.dial(member, Some("h2")).await?);
+        let (sender, dispatcher) = http2::handshake(TokioExecutor::new(), stream)
+            .await
+            .map_err(transport_error)?;
+        // Ends when the connection fails or the last sender is dropped.
+        let dispatcher = tokio::spawn(dispatcher);
+        let (failures, mut failure) = mpsc::channel(1);
+        let client = Arc::new(Connection {
+            sender,
+            origin: self
+                .origin(member)
+                .expect("`Etcd::new` validates the hosts"),
+            settings: self.clone(),
+            token: watch::Sender::default(),
+            liveness: Liveness::new(),
+            failures,
+            closed: CancellationToken::new(),
+        });
+        match &self.credentials {
+            Some(credentials) => client.authenticate(credentials).await?,
+            None => drop(client.probe().await?),
+        }
+
+        let connection = client.clone();
+        let close_on_drop = client.closed.clone().drop_guard();
+        let timeout = self.response_timeout;
+        let driver = Box::pin(async move {
+            let _close_on_drop = close_on_drop;
+            tokio::select! {
+                _ = dispatcher => connection_lost(),
+                Some(error) = failure.recv() => error,
+                Err(error) = connection.refresh_tokens() => error,
+                // HTTP/2 pings would not do: etcd disconnects a client that sends them while idle,
+                // and a member answers them even without a quorum.
+                error = connection.liveness.monitor(timeout, || connection.probe()) => error,
+            }
+        });
+        Ok(Connected { client, driver })
+    }
+}
+
+/// The methods of etcd's API are in `rpc.rs`.
 pub struct Connection {
-    members: Vec<Channel>,
-    /// The index of the member in use, modulo their number.
-    current: AtomicUsize,
+    pub settings: Connector,
+    sender: SendRequest<Body>,
+    origin: Uri,
+    token: watch::Sender<Token>,
+    liveness: Liveness,
+    /// Makes the driver give up this member.
+    failures: mpsc::Sender<BackendError>,
+    closed: CancellationToken,
+}
+
+#[derive(Clone, Default)]
+struct Token {
+    /// `None` without credentials, or while the cluster has authentication disabled.
+    header: Option<AsciiMetadataValue>,
+    is_stale: bool,
 }
 
 impl Connection {
-    /// Validates the hosts. Each member is connected on first use.
-    pub fn open(hosts: &[String]) -> Result<Self, ConnectError> {
-        let members = hosts.iter().map(|host| lazy_channel(host));
-        Ok(Self {
-            members: members.collect::<Result<_, _>>()?,
-            current: AtomicUsize::new(0),
-        })
-    }
-
-    pub async fn range(&self, range: KeyRange) -> Result<RangeResponse> {
-        self.unary("/etcdserverpb.KV/Range", range).await
-    }
-
-    pub async fn put(&self, put: PutRequest) -> Result<()> {
-        self.unary("/etcdserverpb.KV/Put", put).await
-    }
-
-    /// Deletes a key, and returns whether it existed.
-    pub async fn delete(&self, key: &str) -> Result<bool> {
-        let method = "/etcdserverpb.KV/DeleteRange";
-        let response: DeleteRangeResponse = self.unary(method, KeyRange::single(key)).await?;
-        Ok(response.deleted > 0)
-    }
-
-    pub async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse> {
-        self.unary("/etcdserverpb.KV/Txn", txn).await
-    }
-
-    /// Creates a lease that lasts at least `ttl`, and returns its ID.
-    pub async fn grant_lease(&self, ttl: Duration) -> Result<i64> {
-        let method = "/etcdserverpb.Lease/LeaseGrant";
-        let ttl = (ttl.as_secs_f64().ceil() as i64).max(1);
-        let lease: LeaseResponse = self.unary(method, LeaseGrantRequest { ttl }).await?;
-        Ok(lease.id)
-    }
-
-    /// Renews a lease, or returns `false` if it has expired.
-    ///
-    /// A leader renews leases without a quorum, so a deposed one acknowledges renewals that its
-    /// successor never sees. A linearizable read in the same Raft term rules that out, and any later
-    /// leader restarts every lease.
-    pub async fn keep_lease_alive(&self, id: i64) -> Result<bool> {
-        let method = "/etcdserverpb.Lease/LeaseKeepAlive";
-        loop {
-            let lease: LeaseResponse = self.unary(method, LeaseRequest { id }).await?;
-            let read = self.range(KeyRange::single(QUORUM_PROBE_KEY)).await?;
-            if lease.header.unwrap_or_default().raft_term
-                == read.header.unwrap_or_default().raft_term
-            {
-                return Ok(lease.ttl > 0);
+    /// Sends a request, and repeats it once if the server rejects the token.
+    pub async fn call<R: Message + Default + 'static>(
+        &self,
+        method: &'static str,
+        request: impl Message + Clone + 'static,
+    ) -> Result<R> {
+        self.while_open(async {
+            if self.settings.credentials.is_none() {
+                return self.unary(method, request, None).await;
             }
-        }
+            let token = self.valid_token().await;
+            match self.unary(method, request.clone(), token.clone()).await {
+                Err(status) if error::needs_new_token(&status) => {
+                    self.token
+                        .send_modify(|current| current.is_stale |= current.header == token);
+                    self.unary(method, request, self.valid_token().await).await
+                }
+                result => result,
+            }
+        })
+        .await
     }
 
-    pub async fn lease_ttl(&self, id: i64) -> Result<Duration> {
-        let method = "/etcdserverpb.Lease/LeaseTimeToLive";
-        let lease: LeaseResponse = self.unary(method, LeaseRequest { id }).await?;
-        Ok(Duration::from_secs(lease.ttl.max(0) as u64))
-    }
-
-    /// Creates a watch, and returns its stream once the server has confirmed it.
-    pub async fn watch(&self, range: KeyRange) -> Result<Streaming<WatchResponse>> {
+    /// Sets a watch. Returns once the server has confirmed it.
+    pub async fn watch(&self, range: KeyRange) -> Result<Change> {
         let create = WatchRequest {
             create_request: Some(range),
         };
         // The request stream stays open for as long as the watch.
-        let requests = stream::once(ready(create)).chain(stream::pending()).boxed();
-        self.on_current_member(|member| async move {
-            let mut responses = start_call(member, "/etcdserverpb.Watch/Watch", requests).await?;
-            next_response(&mut responses).await?;
+        let ended = self.closed.child_token();
+        let requests = stream::once(ready(create))
+            .chain(stream::pending())
+            .take_until(ended.clone().cancelled_owned())
+            .boxed();
+        let end_on_drop = ended.clone().drop_guard();
+        let confirmed = self.while_open(async {
+            let token = self.valid_token().await;
+            let mut responses = self
+                .start("/etcdserverpb.Watch/Watch", requests, token)
+                .await?;
+            let response: WatchResponse = next_response(&mut responses).await?;
+            if response.canceled {
+                return Err(Status::aborted(response.cancel_reason));
+            }
             Ok(responses)
+        });
+        let mut responses = confirmed.await?;
+        Ok(Box::pin(async move {
+            let _end_on_drop = end_on_drop;
+            let event = ended
+                .run_until_cancelled(next_response(&mut responses))
+                .await;
+            event
+                .ok_or_else(connection_lost)?
+                .map(drop)
+                .map_err(error::classify)
+        }))
+    }
+
+    /// Runs a call until the connection closes, and closes it if the member is at fault.
+    async fn while_open<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T> {
+        let outcome = self.closed.run_until_cancelled(Box::pin(call)).await;
+        outcome.ok_or_else(connection_lost)?.map_err(|status| {
+            let is_member_failure = error::is_member_failure(&status);
+            let error = error::classify(status);
+            if is_member_failure {
+                let _ = self.failures.try_send(error.clone());
+            }
+            error
         })
-        .await
+    }
+
+    async fn valid_token(&self) -> Option<AsciiMetadataValue> {
+        let mut tokens = self.token.subscribe();
+        let token = tokens.wait_for(|token| !token.is_stale).await.ok()?;
+        token.header.clone()
+    }
+
+    /// Replaces each stale token once, however many requests it has failed.
+    async fn refresh_tokens(&self) -> Result<()> {
+        let mut tokens = self.token.subscribe();
+        while let Some(credentials) = &self.settings.credentials {
+            let _ = tokens.wait_for(|token| token.is_stale).await;
+            self.authenticate(credentials).await?;
+        }
+        Ok(())
+    }
+
+    async fn authenticate(&self, credentials: &Credentials) -> Result<()> {
+        let request = AuthenticateRequest {
+            name: credentials.user.clone(),
+            password: (credentials.password)(),
+        };
+        let mut header = match self
+            .unary("/etcdserverpb.Auth/Authenticate", request, None)
+            .await
+        {
+            Ok(AuthenticateResponse { token }) => token.parse::<AsciiMetadataValue>().ok(),
+            // Lets an operator deploy credentials before enabling authentication.
+            Err(status) if error::is_auth_disabled(&status) => None,
+            Err(status) => return Err(error::classify(status)),
+        };
+        if let Some(header) = &mut header {
+            header.set_sensitive(true);
+        }
+        self.token.send_replace(Token {
+            header,
+            is_stale: false,
+        });
+        Ok(())
     }
 
     async fn unary<R: Message + Default + 'static>(
         &self,
         method: &'static str,
         request: impl Message + 'static,
-    ) -> Result<R> {
+        token: Option<AsciiMetadataValue>,
+    ) -> Result<R, Status> {
         let requests = stream::once(ready(request)).boxed();
-        self.on_current_member(|member| async move {
-            let mut responses = start_call(member, method, requests).await?;
-            let response = next_response(&mut responses).await?;
-            responses.trailers().await?;
-            Ok(response)
-        })
-        .await
+        let mut responses = self.start(method, requests, token).await?;
+        let response = next_response(&mut responses).await?;
+        responses.trailers().await?;
+        Ok(response)
     }
 
-    /// Makes one attempt. If the member is unavailable, later calls go to the next one.
-    async fn on_current_member<T, F>(&self, call: impl FnOnce(Channel) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T, Status>>,
-    {
-        let index = self.current.load(Relaxed);
-        let member = self.members[index % self.members.len()].clone();
-        let status = match timeout(RESPONSE_TIMEOUT, call(member)).await {
-            Ok(Ok(response)) => return Ok(response),
-            Ok(Err(status)) => status,
-            Err(_) => Status::unavailable("request timed out"),
-        };
-        if status.code() == Code::Unavailable {
-            // Concurrent failures on the same member advance the index only once.
-            let _ = self
-                .current
-                .compare_exchange(index, index + 1, Relaxed, Relaxed);
+    async fn start<R: Message + Default + 'static>(
+        &self,
+        method: &'static str,
+        requests: BoxStream<'static, impl Message + 'static>,
+        token: Option<AsciiMetadataValue>,
+    ) -> Result<Streaming<R>, Status> {
+        let mut request = Request::new(requests);
+        let metadata = request.metadata_mut();
+        // Makes a partitioned member fail the call instead of blocking it.
+        metadata.insert("hasleader", AsciiMetadataValue::from_static("true"));
+        if let Some(token) = token {
+            metadata.insert("token", token);
         }
-        Err(classify(&status))
+        let mut sender = self.sender.clone();
+        let service = tower::service_fn(move |request| sender.send_request(request));
+        // Other programs' keys below a lock's name can be part of a read, and must not fail it.
+        let mut grpc =
+            Grpc::with_origin(service, self.origin.clone()).max_decoding_message_size(usize::MAX);
+        let path = PathAndQuery::from_static(method);
+        let response = grpc.streaming(request, path, ProstCodec::default()).await?;
+        self.liveness.record_reply();
+        Ok(response.into_inner())
     }
-}
-
-fn lazy_channel(host: &str) -> Result<Channel, ConnectError> {
-    let HostPort { host, port } = HostPort::parse(host, DEFAULT_PORT)?;
-    let uri = if host.contains(':') {
-        format!("http://[{host}]:{port}")
-    } else {
-        format!("http://{host}:{port}")
-    };
-    let endpoint = Endpoint::from_shared(uri).map_err(|_| {
-        ConnectError::invalid("invalid etcd host in the URL: expected a DNS name or an IP address")
-    })?;
-    Ok(endpoint
-        .http2_keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(RESPONSE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .connect_lazy())
-}
-
-async fn start_call<R: Message + Default + 'static>(
-    member: Channel,
-    method: &'static str,
-    requests: BoxStream<'static, impl Message + 'static>,
-) -> Result<Streaming<R>, Status> {
-    // Other programs' keys below a lock's name are part of each read, and must not fail it.
-    let mut grpc = Grpc::new(member).max_decoding_message_size(usize::MAX);
-    grpc.ready()
-        .await
-        .map_err(|error| Status::unavailable(error.to_string()))?;
-    let mut request = Request::new(requests);
-    // Makes a partitioned member fail the call instead of blocking it.
-    request
-        .metadata_mut()
-        .insert("hasleader", MetadataValue::from_static("true"));
-    let path = PathAndQuery::from_static(method);
-    let response = grpc.streaming(request, path, ProstCodec::default()).await?;
-    Ok(response.into_inner())
 }
 
 async fn next_response<R>(responses: &mut Streaming<R>) -> Result<R, Status> {
     let response = responses.message().await?;
     response.ok_or_else(|| Status::unavailable("the call ended without a response"))
-}
-
-fn classify(status: &Status) -> BackendError {
-    match status.code() {
-        Code::InvalidArgument
-        | Code::PermissionDenied
-        | Code::Unauthenticated
-        | Code::Unimplemented => BackendError::permanent(status.message()),
-        _ => BackendError::transient(status.message()),
-    }
 }

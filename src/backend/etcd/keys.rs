@@ -7,9 +7,10 @@
 //! | `<name>/<id>` | A node of Go's `concurrency.Mutex` |
 //! | `<name>:fenced` | A fenced value |
 //! | `<id>:gone` | A tombstone |
+//! | `<id>:until` | The end of a kept hold |
 //!
 //! The tickets and Go nodes of one name form one queue, and all other keys below `<name>/` are
-//! ignored. With a namespace, `<name>` starts with `<namespace>/`.
+//! ignored. With a namespace, every key starts with `<namespace>/`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::protocol::{Kind, Request};
 const GO_TIMESTAMP_DIGITS: usize = 19;
 
 /// The names within one namespace.
+#[derive(Clone)]
 pub struct Keys {
     prefix: String,
 }
@@ -50,6 +52,21 @@ impl Keys {
 
     pub fn fenced_value(&self, name: &str) -> String {
         format!("{}{name}:fenced", self.prefix)
+    }
+
+    /// Returns the key that prevents a node's creation. It is below no lock's name.
+    pub fn tombstone(&self, path: &str) -> String {
+        format!("{}{}:gone", self.prefix, node_id(path))
+    }
+
+    /// Returns the key that records when a kept hold ends.
+    pub fn deadline(&self, path: &str) -> String {
+        format!("{}{}:until", self.prefix, node_id(path))
+    }
+
+    /// Returns a key that is only read, for the header of the response.
+    pub fn probe(&self) -> String {
+        format!("{}lockwright:probe", self.prefix)
     }
 
     /// Returns the range of all keys below a lock's name.
@@ -116,7 +133,12 @@ impl Keys {
     }
 }
 
-/// Returns the key that prevents a node's creation. It has no slash, so it is in no lock's queue.
-pub fn tombstone(path: &str) -> String {
-    format!("{}:gone", path.rsplit('/').next().unwrap_or_default())
+/// Returns whether a key could be a lock node, without looking at its value.
+pub fn may_be_node(kv: &KeyValue) -> bool {
+    let mut id = kv.key.iter().rev().take_while(|byte| **byte != b'/');
+    kv.lease_id().is_some() && id.all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
+}
+
+fn node_id(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
 }

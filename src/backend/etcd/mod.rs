@@ -7,31 +7,38 @@
 //! Start with [`ephemeral`], which has the locking rules, and then `keys.rs`.
 
 mod connection;
+mod diagnose;
+mod error;
+mod kept;
 mod keys;
 mod proto;
+mod reader;
+mod rpc;
+mod session;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::join_all;
-use tokio::sync::Mutex;
-use tokio::time::Instant;
 
-use self::connection::Connection;
+use self::connection::{Connection, Connector};
+use self::kept::Deadline;
 use self::keys::Keys;
-use self::proto::{Compare, KeyRange, PutRequest, RangeResponse, RequestOp, TxnRequest};
+use self::proto::{Compare, KeyRange, PutRequest, RequestOp, TxnRequest};
+use self::reader::Reader;
+use self::session::SessionLease;
+use super::ephemeral::transport::{Credentials, Dialer, Failover};
 use super::ephemeral::{
-    self, Coordinator, FencedValue, Node, Queue, Session, TicketData, VersionedValue, Watch,
-    WatchTarget, foreign_data,
+    self, Coordinator, EnqueueError, FencedValue, Node, Queue, Session, SharedReads, TicketData,
+    VersionedValue, Watch, WatchTarget, foreign_data,
 };
-use super::options::BackendOptions;
-use crate::clock;
+use super::options::{BackendOptions, Transport};
+use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::protocol::{BackendHandle, Capabilities, Feature, Request, Result, matches_pattern};
-use crate::url::Url;
+use crate::protocol::{BackendError, BackendHandle, Capabilities, Check, Feature, Request, Result};
+use crate::url::{HostPort, Url};
 
 const CAPABILITIES: Capabilities = Capabilities {
     name: "etcd",
@@ -45,58 +52,77 @@ const CAPABILITIES: Capabilities = Capabilities {
     renewal_batch_size: 1,
 };
 
+const DEFAULT_PORT: u16 = 2379;
 /// Assumed to be longer than any request can be delayed.
 const TOMBSTONE_TTL: Duration = Duration::from_secs(60 * 60);
 
 /// Opens the backend, which connects in the background.
-pub fn open(url: &Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
-    let etcd = Etcd::new(url, options)?;
+pub fn open(
+    url: &mut Url,
+    options: &BackendOptions,
+    transport: Transport,
+) -> Result<BackendHandle, ConnectError> {
+    let etcd = Etcd::new(url, options, transport)?;
     Ok(ephemeral::open(etcd, url.hosts.join(","), options.lease))
 }
 
 struct Etcd {
-    connection: Connection,
+    cluster: Failover<Arc<Connection>>,
     keys: Keys,
-    session_ttl: Duration,
-    session_lease: Mutex<Option<SessionLease>>,
-}
-
-#[derive(Clone, Copy)]
-struct SessionLease {
-    id: i64,
-    renewed_at: Instant,
+    lease: SessionLease,
+    reader: Arc<Reader>,
+    /// By lock name.
+    reads: SharedReads<Arc<str>>,
 }
 
 impl Etcd {
-    fn new(url: &Url, options: &BackendOptions) -> Result<Self, ConnectError> {
-        let has_credentials = url.user.is_some() || options.password.is_some();
-        if url.hosts.is_empty() || !url.path.is_empty() || has_credentials || options.replicas > 0 {
+    fn new(
+        url: &mut Url,
+        options: &BackendOptions,
+        transport: Transport,
+    ) -> Result<Self, ConnectError> {
+        if url.hosts.is_empty() || !url.path.is_empty() || options.replicas > 0 {
             return Err(ConnectError::invalid(
-                "invalid etcd URL: expected etcd://host1,host2,host3 \
-                 without credentials, a path or `replicas`",
+                "invalid etcd URL: expected etcd://host1,host2,host3 without a path or `replicas`",
             ));
         }
+        let keys = Keys::new(&options.namespace);
+        let policy = ConnectionPolicy::for_lease(options.lease);
+        let connector = Connector {
+            dialer: Dialer::from_url(url, transport)?,
+            credentials: Credentials::from_url(url, options)?,
+            probe_key: keys.probe(),
+            response_timeout: policy.response_timeout,
+        };
+        let members = url
+            .hosts
+            .iter()
+            .map(|host| HostPort::parse(host, DEFAULT_PORT));
+        let members = members.collect::<Result<Vec<_>, _>>()?;
+        if members
+            .iter()
+            .any(|member| connector.origin(member).is_none())
+        {
+            return Err(ConnectError::invalid(
+                "invalid etcd host in the URL: expected a DNS name or an IP address",
+            ));
+        }
+        // TLS options with a plaintext scheme must fail before the password is sent.
+        url.reject_unused_options()?;
         Ok(Self {
-            connection: Connection::open(&url.hosts)?,
-            keys: Keys::new(&options.namespace),
-            session_ttl: options.lease,
-            session_lease: Mutex::default(),
+            cluster: Failover::spawn(connector, members, policy),
+            lease: SessionLease::new(options.lease),
+            reader: Arc::new(Reader::new(keys.clone())),
+            reads: SharedReads::new(),
+            keys,
         })
     }
 
-    async fn fetch_queue(&self, lock: &str) -> Result<Queue> {
-        let response = self.connection.range(self.keys.queue(lock)).await?;
-        Ok(self.parse_queue(lock, response))
-    }
-
-    fn parse_queue(&self, lock: &str, response: RangeResponse) -> Queue {
-        let mut nodes = self.keys.parse_nodes(response.kvs, &HashMap::new());
-        // The range of lock `a` also contains the keys of lock `a/b`.
-        nodes.retain(|node| node.lock == lock);
-        Queue {
-            nodes,
-            revision: response.header.unwrap_or_default().revision,
-        }
+    async fn fetch_queue(&self, request: &Request) -> Result<Queue> {
+        let connection = self.cluster.client().await?;
+        let (reader, lock) = (self.reader.clone(), request.lock.clone());
+        let read = Box::pin(async move { reader.read_queue(&connection, &lock).await });
+        self.reads.read(request.lock.clone(), read).await
     }
 }
 
@@ -106,61 +132,83 @@ impl Coordinator for Etcd {
         CAPABILITIES
     }
 
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        let connection = self.cluster.client().await?;
+        Ok(diagnose::run(&connection, &self.keys).await)
+    }
+
     async fn session(&self) -> Result<Session> {
-        let ttl = self.session_ttl;
-        let mut current = self.session_lease.lock().await;
-        let now = clock::now();
-        let renewed = |id| SessionLease {
-            id,
-            renewed_at: now,
-        };
-        let lease = match current.filter(|lease| now - lease.renewed_at < ttl) {
-            Some(lease) if now - lease.renewed_at < ttl / 4 => lease,
-            Some(lease) if self.connection.keep_lease_alive(lease.id).await? => renewed(lease.id),
-            _ => renewed(self.connection.grant_lease(ttl).await?),
-        };
-        *current = Some(lease);
-        Ok(Session {
-            id: lease.id,
-            time_to_live: ttl.saturating_sub(clock::now() - lease.renewed_at),
-        })
+        let connection = self.cluster.client().await?;
+        self.lease.get(&connection).await
     }
 
     fn new_node_path(&self, request: &Request) -> String {
         self.keys.new_node(request)
     }
 
-    async fn enqueue(&self, session: Session, request: &Request, path: &str) -> Result<Queue> {
-        let create = RequestOp::put(path, TicketData::encode(request), Some(session.id));
-        let read = RequestOp::range(self.keys.queue(&request.lock));
-        let txn = TxnRequest {
-            compare: vec![Compare::is_absent(&keys::tombstone(path))],
-            success: vec![create, read.clone()],
-            failure: vec![read],
+    async fn enqueue(
+        &self,
+        session: Session,
+        request: &Request,
+        path: &str,
+    ) -> Result<Queue, EnqueueError> {
+        let connection = self
+            .cluster
+            .client()
+            .await
+            .map_err(EnqueueError::Rejected)?;
+        let mut txn = TxnRequest {
+            compare: vec![Compare::is_absent(&self.keys.tombstone(path))],
+            success: vec![RequestOp::put(
+                path,
+                TicketData::encode(request),
+                Some(session.id),
+            )],
+            failure: Vec::new(),
         };
-        let mut response = self.connection.txn(txn).await?;
-        let range = response.responses.pop().and_then(|op| op.response_range);
-        let range = RangeResponse {
-            header: response.header,
-            ..range.unwrap_or_default()
+        // Normally the same transaction reads the queue, which saves a round trip.
+        let claim = self
+            .reads
+            .claim(&request.lock)
+            .filter(|_| !self.reader.is_bulky(&request.lock));
+        if claim.is_some() {
+            txn.success
+                .push(RequestOp::range(self.keys.queue(&request.lock)));
+        }
+        let mut response = match connection.txn(txn).await {
+            Ok(response) => response,
+            Err(error) if error::is_lease_missing(&error) => {
+                self.lease.discard(session);
+                return Err(EnqueueError::Rejected(error));
+            }
+            // The write that exceeds the quota is applied, although it is reported as failed.
+            Err(error @ BackendError::Permanent(_)) => {
+                return Err(match connection.delete(path).await {
+                    Err(BackendError::Transient(_)) => EnqueueError::Uncertain(error),
+                    _ => EnqueueError::Rejected(error),
+                });
+            }
+            Err(error) => return Err(error.into()),
         };
-        Ok(self.parse_queue(&request.lock, range))
+        let Some(mut range) = response.responses.pop().and_then(|op| op.response_range) else {
+            return Ok(self.fetch_queue(request).await?);
+        };
+        range.header = response.header;
+        Ok(self.reader.parse_queue(&request.lock, range))
     }
 
     async fn read_queue(&self, _session: Session, request: &Request) -> Result<Queue> {
-        self.fetch_queue(&request.lock).await
+        self.fetch_queue(request).await
     }
 
-    async fn watch(&self, request: &Request, target: WatchTarget<'_>) -> Result<Watch> {
+    async fn watch(&self, request: &Request, target: &WatchTarget) -> Result<Watch> {
         let range = match target {
             WatchTarget::Queue => self.keys.queue(&request.lock),
             WatchTarget::Node(path) => KeyRange::single(path),
         };
-        let mut changes = self.connection.watch(range).await?;
-        Ok(Watch {
-            queue: self.fetch_queue(&request.lock).await?,
-            changed: Box::pin(async move { drop(changes.message().await) }),
-        })
+        let changed = self.cluster.client().await?.watch(range).await?;
+        let queue = self.fetch_queue(request).await?;
+        Ok(Watch { queue, changed })
     }
 
     async fn touch(&self, path: &str) -> Result<()> {
@@ -170,19 +218,20 @@ impl Coordinator for Etcd {
             ignore_lease: true,
             ..PutRequest::default()
         };
-        self.connection.put(put).await
+        self.cluster.client().await?.put(put).await
     }
 
     async fn delete(&self, path: &str) -> Result<bool> {
-        while !self.connection.delete(path).await? {
+        let connection = self.cluster.client().await?;
+        while !connection.delete(path).await? {
             // The key's creation may still be in flight. If it wins this race, delete again.
-            let lease = self.connection.grant_lease(TOMBSTONE_TTL).await?;
+            let lease = connection.grant_lease(TOMBSTONE_TTL).await?.id;
             let txn = TxnRequest {
                 compare: vec![Compare::is_absent(path)],
-                success: vec![RequestOp::put(&keys::tombstone(path), "", Some(lease))],
+                success: vec![RequestOp::put(&self.keys.tombstone(path), "", Some(lease))],
                 failure: Vec::new(),
             };
-            if self.connection.txn(txn).await?.succeeded {
+            if connection.txn(txn).await?.succeeded {
                 return Ok(false);
             }
         }
@@ -190,36 +239,29 @@ impl Coordinator for Etcd {
     }
 
     async fn detach(&self, kept: &Request, path: &str) -> Result<bool> {
-        let lease = self.connection.grant_lease(kept.lease).await?;
+        let connection = self.cluster.client().await?;
+        let lease = connection.grant_lease(kept.lease).await?;
+        let deadline = Deadline::after(kept.lease, lease.header.unwrap_or_default().raft_term);
         let txn = TxnRequest {
             compare: vec![Compare::is_absent(path)],
             success: Vec::new(),
-            failure: vec![RequestOp::put(path, TicketData::encode(kept), Some(lease))],
+            failure: vec![
+                RequestOp::put(path, TicketData::encode(kept), Some(lease.id)),
+                RequestOp::put(&self.keys.deadline(path), deadline.encode(), Some(lease.id)),
+            ],
         };
-        Ok(!self.connection.txn(txn).await?.succeeded)
+        Ok(!connection.txn(txn).await?.succeeded)
     }
 
     async fn find_nodes(&self, pattern: &str) -> Result<Vec<Node>> {
-        let response = self.connection.range(self.keys.matching(pattern)).await?;
-        let leases: BTreeSet<_> = response.kvs.iter().filter_map(|kv| kv.lease_id()).collect();
-        let lookups = leases
-            .into_iter()
-            .map(async |id| Some((id, self.connection.lease_ttl(id).await.ok()?)));
-        let lease_ttls = join_all(lookups).await.into_iter().flatten().collect();
-        let mut nodes = self.keys.parse_nodes(response.kvs, &lease_ttls);
-        nodes.retain(|node| matches_pattern(pattern, &node.lock));
-        Ok(nodes)
+        let connection = self.cluster.client().await?;
+        self.reader.find_nodes(&connection, pattern).await
     }
 
     async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>> {
+        let connection = self.cluster.client().await?;
         let key = self.keys.fenced_value(name);
-        let Some(kv) = self
-            .connection
-            .range(KeyRange::single(&key))
-            .await?
-            .kvs
-            .pop()
-        else {
+        let Some(kv) = connection.range(KeyRange::single(&key)).await?.kvs.pop() else {
             return Ok(None);
         };
         let content = FencedValue::decode(&kv.value);
@@ -238,6 +280,7 @@ impl Coordinator for Etcd {
         version: Option<i64>,
         data: Vec<u8>,
     ) -> Result<bool> {
+        let connection = self.cluster.client().await?;
         let key = self.keys.fenced_value(name);
         let unchanged = match version {
             Some(revision) => Compare::has_mod_revision(&key, revision),
@@ -248,6 +291,6 @@ impl Coordinator for Etcd {
             success: vec![RequestOp::put(&key, data, None)],
             failure: Vec::new(),
         };
-        Ok(self.connection.txn(txn).await?.succeeded)
+        Ok(connection.txn(txn).await?.succeeded)
     }
 }

@@ -8,7 +8,7 @@ use prost::Message;
 const NO_LEASE: i64 = 0;
 const COMPARE_TARGET_MOD: i32 = 2;
 
-/// `RangeRequest`, `DeleteRangeRequest` and `WatchCreateRequest`.
+/// `DeleteRangeRequest` and `WatchCreateRequest`.
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyRange {
     #[prost(bytes = "vec", tag = "1")]
@@ -28,6 +28,29 @@ impl KeyRange {
 }
 
 #[derive(Clone, PartialEq, Message)]
+pub struct RangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub range_end: Vec<u8>,
+    /// Defaults to the latest revision.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    #[prost(bool, tag = "8")]
+    pub keys_only: bool,
+}
+
+impl From<KeyRange> for RangeRequest {
+    fn from(KeyRange { key, range_end }: KeyRange) -> Self {
+        Self {
+            key,
+            range_end,
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
 pub struct ResponseHeader {
     #[prost(int64, tag = "3")]
     pub revision: i64,
@@ -108,15 +131,15 @@ impl Compare {
 #[derive(Clone, PartialEq, Message)]
 pub struct RequestOp {
     #[prost(message, optional, tag = "1")]
-    request_range: Option<KeyRange>,
+    request_range: Option<RangeRequest>,
     #[prost(message, optional, tag = "2")]
     request_put: Option<PutRequest>,
 }
 
 impl RequestOp {
-    pub fn range(range: KeyRange) -> Self {
+    pub fn range(range: impl Into<RangeRequest>) -> Self {
         Self {
-            request_range: Some(range),
+            request_range: Some(range.into()),
             request_put: None,
         }
     }
@@ -199,6 +222,48 @@ pub struct WatchRequest {
     pub create_request: Option<KeyRange>,
 }
 
-/// Any response causes the queue to be read again, so its content is not needed.
+/// Any response causes the queue to be read again, so its events are not needed.
 #[derive(Clone, PartialEq, Message)]
-pub struct WatchResponse {}
+pub struct WatchResponse {
+    #[prost(bool, tag = "4")]
+    pub canceled: bool,
+    #[prost(string, tag = "6")]
+    pub cancel_reason: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct AuthenticateRequest {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub password: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct AuthenticateResponse {
+    #[prost(string, tag = "2")]
+    pub token: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StatusResponse {
+    #[prost(string, tag = "2")]
+    pub version: String,
+    /// Includes the active alarms.
+    #[prost(string, repeated, tag = "8")]
+    pub errors: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct MemberListResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub members: Vec<Member>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Member {
+    #[prost(bool, tag = "5")]
+    pub is_learner: bool,
+}

@@ -4,11 +4,16 @@ use super::*;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
 
+fn connect(server: &Service) -> Result<Etcd, ConnectError> {
+    let mut url = Url::parse(&server.url())?;
+    let options = BackendOptions::for_test(&url, "b");
+    Etcd::new(&mut url, &options, Transport::Tcp)
+}
+
 #[tokio::test]
 async fn delayed_requests_do_not_restore_a_deleted_node() -> anyhow::Result<()> {
     let server = Service::etcd();
-    let url = Url::parse(&server.url())?;
-    let etcd = Etcd::new(&url, &BackendOptions::for_test(&url, "b"))?;
+    let etcd = connect(&server)?;
     let session = etcd.session().await?;
     let request = Request::for_ticket("a", "b:1");
 
@@ -21,9 +26,11 @@ async fn delayed_requests_do_not_restore_a_deleted_node() -> anyhow::Result<()> 
     // A touch that arrives in time.
     let path = etcd.new_node_path(&request);
     assert_eq!(etcd.enqueue(session, &request, &path).await?.nodes.len(), 1);
-    let watch = etcd.watch(&request, WatchTarget::Node(&path)).await?;
+    let watch = etcd
+        .watch(&request, &WatchTarget::Node(path.clone()))
+        .await?;
     etcd.touch(&path).await?;
-    with_timeout("the watch to fire", watch.changed).await;
+    with_timeout("the watch to fire", watch.changed).await?;
 
     // A touch that arrives after the deletion.
     assert!(etcd.delete(&path).await?);
@@ -46,9 +53,9 @@ async fn keep_alive_without_a_quorum_does_not_extend_the_session() -> anyhow::Re
         String::from_utf8_lossy(&status.stdout).contains(", true, ")
     };
     let (leaders, followers): (Vec<_>, Vec<_>) = members.iter().partition(is_leader);
-    let url = Url::parse(&leaders[0].url())?;
-    let connection = Connection::open(&url.hosts)?;
-    let lease = connection.grant_lease(Duration::from_secs(60)).await?;
+    let etcd = connect(leaders[0])?;
+    let connection = etcd.cluster.client().await?;
+    let lease = connection.grant_lease(Duration::from_secs(60)).await?.id;
     assert!(connection.keep_lease_alive(lease).await?);
 
     followers.iter().for_each(|member| member.signal("STOP"));

@@ -27,6 +27,7 @@ const SEQUENCE_DIGITS: usize = 10;
 const MARKERS: [&str; 4] = ["lock-", "__READ__", "__WRIT__", "permits-"];
 
 /// The paths within one namespace.
+#[derive(Clone)]
 pub struct Keys {
     /// The parent of all locks, without a trailing slash.
     prefix: String,
@@ -143,8 +144,8 @@ impl<'a> NodeName<'a> {
     }
 }
 
-pub fn has_overflowed(node: &Node) -> bool {
-    let name = node.path.rsplit('/').next().and_then(NodeName::parse);
+pub fn has_overflowed(path: &str) -> bool {
+    let name = path.rsplit('/').next().and_then(NodeName::parse);
     name.is_some_and(|name| name.sequence == Sequence::Overflowed)
 }
 
@@ -162,9 +163,9 @@ fn queue_id(marker: &str) -> Option<&str> {
     marker.get(marker.len().checked_sub(2)?..)
 }
 
-/// Returns whether `node` is in the queue that requests of this kind join.
-pub fn shares_queue(node: &Node, kind: Kind) -> bool {
-    node.queue_id.as_deref() == queue_id(marker(kind))
+/// Returns the ID of the queue that requests of this kind join.
+pub fn queue_of(kind: Kind) -> Option<&'static str> {
+    queue_id(marker(kind))
 }
 
 /// Returns whether a node's path includes the number that the server appended.
@@ -199,7 +200,10 @@ mod tests {
             let names = ["-2147483648", "2147483647", "-000000001", "2147483646"]
                 .map(|number| format!("_c_{}-{marker}{number}", Uuid::nil()));
             let nodes = Keys::new(&[], "").parse_nodes("a", names.into());
-            let overflowed: Vec<_> = nodes.iter().map(has_overflowed).collect();
+            let overflowed: Vec<_> = nodes
+                .iter()
+                .map(|node| has_overflowed(&node.path))
+                .collect();
             assert_eq!(overflowed, [false, true, true, true], "{marker}");
         }
     }

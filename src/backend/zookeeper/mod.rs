@@ -6,25 +6,29 @@
 //!
 //! Start with [`ephemeral`], which has the locking rules, and then `keys.rs`.
 
-mod connection;
+mod client;
+mod diagnose;
 mod keys;
 mod overflow;
+mod reader;
 
-use std::future::ready;
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures_util::future::{FutureExt, join, join_all, try_join_all};
-use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, Error};
+use futures_util::future::{join, join_all};
 
-use self::connection::{Children, Connection, after_quorum, list_children};
+use self::client::{Acl, Client, Connector, CreateMode, Error, Settings};
 use self::keys::Keys;
+use self::reader::Reader;
+use super::ephemeral::transport::{Credentials, Dialer, Failover};
 use super::ephemeral::{
-    self, Coordinator, FencedValue, Node, Queue, Session, VersionedValue, Watch, WatchTarget,
-    foreign_data,
+    self, Coordinator, EnqueueError, FencedValue, Node, Queue, Session, VersionedValue, Watch,
+    WatchTarget, foreign_data,
 };
-use super::options::BackendOptions;
+use super::options::{BackendOptions, Transport};
+use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::protocol::{BackendHandle, Capabilities, Feature, Request, Result, matches_pattern};
+use crate::protocol::{BackendHandle, Capabilities, Check, Feature, Request, Result};
 use crate::url::{HostPort, Url};
 
 const CAPABILITIES: Capabilities = Capabilities {
@@ -41,58 +45,79 @@ const CAPABILITIES: Capabilities = Capabilities {
 };
 
 const DEFAULT_PORT: u16 = 2181;
-const TICKET_NODE: CreateOptions = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
-/// The server deletes a container some time after its last child.
-const LOCK_NODE: CreateOptions = CreateMode::Container.with_acls(Acls::anyone_all());
-const VALUE_NODE: CreateOptions = CreateMode::Persistent.with_acls(Acls::anyone_all());
+const DEFAULT_JUTE_MAXBUFFER: usize = 0xF_FFFF;
 
 /// Opens the backend, which connects in the background.
-pub fn open(url: &Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
-    let has_credentials = url.user.is_some() || options.password.is_some();
-    if url.hosts.is_empty() || has_credentials || options.replicas > 0 {
+pub fn open(
+    url: &mut Url,
+    options: &BackendOptions,
+    transport: Transport,
+) -> Result<BackendHandle, ConnectError> {
+    if url.hosts.is_empty() || options.replicas > 0 {
         return Err(ConnectError::invalid(
-            "invalid ZooKeeper URL: expected zookeeper://host1,host2,host3[/path] \
-             without credentials or `replicas`",
+            "invalid ZooKeeper URL: expected zookeeper://host1,host2,host3[/path] without `replicas`",
         ));
     }
-    for host in &url.hosts {
-        HostPort::parse(host, DEFAULT_PORT)?;
-    }
-    let hosts = url.hosts.join(",");
-    let zookeeper = ZooKeeper {
-        connection: Connection::open(hosts.clone(), options.lease),
-        keys: Keys::new(&url.path, &options.namespace),
+    let members = url
+        .hosts
+        .iter()
+        .map(|host| HostPort::parse(host, DEFAULT_PORT));
+    let mut members = members.collect::<Result<Vec<_>, _>>()?;
+    // Spreads clients over the ensemble.
+    fastrand::shuffle(&mut members);
+    let settings = Settings {
+        dialer: Dialer::from_url(url, transport)?,
+        credentials: Credentials::from_url(url, options)?,
+        lease: options.lease,
+        max_request_bytes: take_jute_maxbuffer(url)?,
     };
-    Ok(ephemeral::open(zookeeper, hosts, options.lease))
+    let acl = Acl::from_url(url)?;
+    // TLS options with a plaintext scheme must fail before the password is sent.
+    url.reject_unused_options()?;
+
+    let keys = Keys::new(&url.path, &options.namespace);
+    let policy = ConnectionPolicy::for_lease(options.lease);
+    let zookeeper = ZooKeeper {
+        ensemble: Failover::spawn(Connector::new(settings.clone()), members, policy),
+        reader: Reader::new(keys.clone()),
+        settings,
+        keys,
+        acl,
+    };
+    Ok(ephemeral::open(
+        zookeeper,
+        url.hosts.join(","),
+        options.lease,
+    ))
+}
+
+fn take_jute_maxbuffer(url: &mut Url) -> Result<usize, ConnectError> {
+    match url
+        .take_option("jute_maxbuffer")
+        .map(|text| text.parse::<i32>())
+    {
+        None => Ok(DEFAULT_JUTE_MAXBUFFER),
+        Some(Ok(bytes @ 1024..)) => Ok(bytes as usize),
+        Some(_) => Err(ConnectError::invalid(
+            "invalid URL option `jute_maxbuffer`: expected a number of bytes, at least 1024",
+        )),
+    }
 }
 
 struct ZooKeeper {
-    connection: Connection,
+    ensemble: Failover<Arc<Client>>,
+    settings: Settings,
     keys: Keys,
+    reader: Reader,
+    /// Applies to every znode that the client creates.
+    acl: Acl,
 }
 
 impl ZooKeeper {
-    fn parse_queue(&self, request: &Request, children: Children) -> Queue {
-        let mut nodes = self.keys.parse_nodes(&request.lock, children.names);
-        nodes.retain(|node| keys::shares_queue(node, request.kind));
-        let mut queue = Queue {
-            nodes,
-            revision: children.last_change,
-        };
-        overflow::withhold_grant(&mut queue, request);
-        queue
-    }
-
-    /// Reads a queue as the connected server sees it.
-    async fn list_queue(&self, client: &Client, request: &Request) -> Result<Queue> {
-        let children = list_children(client, &self.keys.lock(&request.lock)).await?;
-        Ok(self.parse_queue(request, children))
-    }
-
     /// Returns the client of `session`. A request in a newer session would not keep it alive.
-    async fn client_of(&self, session: Session) -> Result<Client> {
-        let client = self.connection.client().await?;
-        if client.session_id().0 != session.id {
+    async fn client_of(&self, session: Session) -> Result<Arc<Client>> {
+        let client = self.ensemble.client().await?;
+        if client.session.id != session.id {
             return Err(Error::SessionExpired.into());
         }
         Ok(client)
@@ -105,12 +130,23 @@ impl Coordinator for ZooKeeper {
         CAPABILITIES
     }
 
+    /// The server logs the end of a session as one record with all its paths. It cannot read back,
+    /// or restart from, a record larger than twice `jute.maxbuffer`. This leaves a margin of 5 %.
+    fn path_budget(&self) -> Option<usize> {
+        Some(self.settings.max_request_bytes / 10 * 19)
+    }
+
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        let client = self.ensemble.client().await?;
+        Ok(diagnose::run(self, &client).await)
+    }
+
     async fn session(&self) -> Result<Session> {
-        let client = self.connection.client().await?;
+        let client = self.ensemble.client().await?;
         Ok(Session {
-            id: client.session_id().0,
+            id: client.session.id,
             // Leave a margin: a follower reports client activity to the leader with a delay.
-            time_to_live: client.session_timeout() * 2 / 3,
+            time_to_live: client.session.timeout * 2 / 3,
         })
     }
 
@@ -118,33 +154,58 @@ impl Coordinator for ZooKeeper {
         self.keys.new_node(request)
     }
 
-    async fn enqueue(&self, session: Session, request: &Request, path: &str) -> Result<Queue> {
-        let client = self.client_of(session).await?;
+    async fn enqueue(
+        &self,
+        session: Session,
+        request: &Request,
+        path: &str,
+    ) -> Result<Queue, EnqueueError> {
+        let client = self
+            .client_of(session)
+            .await
+            .map_err(EnqueueError::Rejected)?;
         let parent = self.keys.lock(&request.lock);
+        let failure = |error| match error {
+            Error::NoChildrenForEphemerals => EnqueueError::Rejected(foreign_data(&parent)),
+            error if error.is_permanent() => EnqueueError::Rejected(error.into()),
+            error => EnqueueError::Uncertain(error.into()),
+        };
         loop {
             // Pipelined. A session's requests run in order, so the read follows the commit.
-            let create = client.create(path, b"", &TICKET_NODE);
-            let (created, queue) = join(create, self.list_queue(&client, request)).await;
+            let create = client.create(path, CreateMode::EphemeralSequential, &self.acl);
+            let (created, queue) = join(create, self.reader.list_queue(&client, request)).await;
             match created {
-                Ok((_, sequence)) => {
+                Ok(node) => {
                     let queue = queue?;
-                    let is_unique = (0..i32::MAX.into()).contains(&sequence.into_i64());
-                    if is_unique || queue.locate(request).is_some() {
+                    if !keys::has_overflowed(&node) || queue.locate(request).is_some() {
                         return Ok(queue);
                     }
-                    self.delete(path).await?;
-                    overflow::reset_counter(&client, &parent).await?;
+                    overflow::reset_counter(&client, &parent, &node).await?;
                 }
-                Err(Error::NoNode) => client.mkdir(&parent, &LOCK_NODE).await?,
-                Err(Error::NoChildrenForEphemerals) => return Err(foreign_data(&parent)),
-                Err(error) => return Err(error.into()),
+                Err(Error::NoNode) => client
+                    .create_all(&parent, CreateMode::Container, &self.acl)
+                    .await
+                    .map_err(failure)?,
+                Err(error) => return Err(failure(error)),
             }
         }
     }
 
+    async fn appears_empty(&self, session: Session, request: &Request) -> Result<bool> {
+        let client = self.client_of(session).await?;
+        Ok(self
+            .reader
+            .list_queue(&client, request)
+            .await?
+            .nodes
+            .is_empty())
+    }
+
     async fn read_queue(&self, session: Session, request: &Request) -> Result<Queue> {
         let client = self.client_of(session).await?;
-        after_quorum(&client, self.list_queue(&client, request)).await?
+        client
+            .after_quorum(self.reader.list_queue(&client, request))
+            .await?
     }
 
     async fn read_queues(
@@ -155,52 +216,38 @@ impl Coordinator for ZooKeeper {
         let client = self.client_of(session).await?;
         let reads = requests
             .iter()
-            .map(|request| self.list_queue(&client, request));
-        Ok(after_quorum(&client, join_all(reads)).await?)
+            .map(|request| self.reader.list_queue(&client, request));
+        Ok(client.after_quorum(join_all(reads)).await?)
     }
 
-    async fn watch(&self, request: &Request, target: WatchTarget<'_>) -> Result<Watch> {
-        let client = self.connection.client().await?;
-        let parent = self.keys.lock(&request.lock);
-        let set_watch = async {
-            match target {
-                WatchTarget::Node(path) => client
-                    .get_and_watch_data(path)
-                    .await
-                    .map(|(.., watcher)| watcher),
-                WatchTarget::Queue => client
-                    .list_and_watch_children(&parent)
-                    .await
-                    .map(|(_, watcher)| watcher),
-            }
+    async fn watch(&self, request: &Request, target: &WatchTarget) -> Result<Watch> {
+        let client = self.ensemble.client().await?;
+        let changed = match target {
+            WatchTarget::Node(path) => client.watch_data(path),
+            WatchTarget::Queue => client.watch_children(&self.keys.lock(&request.lock)),
         };
         // No quorum is needed: a change that this server has yet to apply will trigger the watch.
-        let (watcher, children) = join(set_watch, list_children(&client, &parent)).await;
-        let changed = match watcher {
-            Ok(watcher) => watcher.changed().map(drop).boxed(),
-            Err(Error::NoNode) => ready(()).boxed(),
-            Err(error) => return Err(error.into()),
-        };
-        Ok(Watch {
-            queue: self.parse_queue(request, children?),
-            changed,
-        })
+        let queue = self.reader.list_queue(&client, request).await?;
+        Ok(Watch { queue, changed })
     }
 
     async fn touch(&self, path: &str) -> Result<()> {
-        let client = self.connection.client().await?;
-        client.set_data(path, b"", None).await?;
-        Ok(())
+        let client = self.ensemble.client().await?;
+        match client.set_data(path, b"", None).await {
+            Ok(()) | Err(Error::NoNode) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn delete(&self, path: &str) -> Result<bool> {
-        let client = self.connection.client().await?;
+        let client = self.ensemble.client().await?;
         let mut path = path.to_owned();
         if !keys::has_sequence_number(&path) {
             // The reply to `create` was not seen. Requests run in order, so the node either is
             // listed now or will never exist.
             let (parent, prefix) = path.rsplit_once('/').unwrap_or_default();
-            let names = after_quorum(&client, list_children(&client, parent))
+            let names = client
+                .after_quorum(client.list_children(parent))
                 .await??
                 .names;
             let Some(name) = names.iter().find(|name| name.starts_with(prefix)) else {
@@ -216,37 +263,20 @@ impl Coordinator for ZooKeeper {
     }
 
     async fn find_nodes(&self, pattern: &str) -> Result<Vec<Node>> {
-        let client = self.connection.client().await?;
-        let root = after_quorum(&client, list_children(&client, self.keys.root())).await??;
-        let locks = root
-            .names
-            .iter()
-            .filter_map(|name| keys::lock_name(name))
-            .filter(|lock| matches_pattern(pattern, lock));
-        let read_nodes = async |lock: String| {
-            match list_children(&client, &self.keys.lock(&lock)).await {
-                Ok(children) => Ok(self.keys.parse_nodes(&lock, children.names)),
-                // An unreadable znode belongs to another application.
-                Err(Error::NoAuth) => Ok(Vec::new()),
-                Err(error) => Err(error),
-            }
-        };
-        let queues = try_join_all(locks.map(read_nodes)).await?;
-        Ok(queues.into_iter().flatten().collect())
+        let client = self.ensemble.client().await?;
+        self.reader.find_nodes(&client, pattern).await
     }
 
     async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>> {
-        let client = self.connection.client().await?;
+        let client = self.ensemble.client().await?;
         let path = self.keys.fenced_value(name);
-        // The async block defers the request, which `get_data` would send immediately.
-        let read = async { client.get_data(&path).await };
-        let (data, stat) = match after_quorum(&client, read).await? {
+        let (data, stat) = match client.after_quorum(client.get_data(&path)).await? {
             Err(Error::NoNode) => return Ok(None),
             result => result?,
         };
         let content = FencedValue::decode(&data);
         let is_unwritten = data.is_empty() && stat.version == 0 && stat.num_children == 0;
-        if stat.ephemeral_owner != 0 || (content.is_none() && !is_unwritten) {
+        if stat.is_ephemeral || (content.is_none() && !is_unwritten) {
             return Err(foreign_data(&path));
         }
         Ok(Some(VersionedValue {
@@ -261,12 +291,14 @@ impl Coordinator for ZooKeeper {
         version: Option<i64>,
         data: Vec<u8>,
     ) -> Result<bool> {
-        let client = self.connection.client().await?;
+        let client = self.ensemble.client().await?;
         let path = self.keys.fenced_value(name);
         let Some(version) = version else {
             // Version 0 is reserved for an empty node, which any writer may overwrite. The caller
             // reads again, because another application may have created the node first.
-            client.mkdir(&path, &VALUE_NODE).await?;
+            client
+                .create_all(&path, CreateMode::Persistent, &self.acl)
+                .await?;
             return Ok(false);
         };
         match client.set_data(&path, &data, Some(version as i32)).await {

@@ -5,11 +5,12 @@
 //! such a number may wait for older nodes, but is never granted the lock. Its client deletes it
 //! and then the empty parent, which restarts the counter. Tokens do not depend on the counter.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use zookeeper_client::{Acls, Client, Error};
 
+use super::client::{Acl, Client, Error};
 use super::keys::has_overflowed;
 use crate::backend::ephemeral::Queue;
 use crate::protocol::{BackendError, Request, Result};
@@ -24,25 +25,29 @@ pub fn withhold_grant(queue: &mut Queue, request: &Request) {
         .nodes
         .iter()
         .position(|node| is_own(&node.data.ticket))
-        && has_overflowed(&queue.nodes[index])
-        && (index < queue.holders().len() || has_overflowed(&queue.nodes[0]))
+        && has_overflowed(&queue.nodes[index].path)
+        && (index < queue.holders().len() || has_overflowed(&queue.nodes[0].path))
     {
-        queue.nodes.remove(index);
+        Arc::make_mut(&mut queue.nodes).remove(index);
     }
 }
 
-/// Deletes a lock's znode as soon as it is empty, unless another client does so first.
-pub async fn reset_counter(client: &Client, path: &str) -> Result<()> {
+/// Deletes the overflowed `node`. Then deletes its lock's znode as soon as that is empty, unless
+/// another client does so first.
+pub async fn reset_counter(client: &Client, path: &str, node: &str) -> Result<()> {
+    // Read back, because the server replaces `creator` with the client's identities.
+    let (own_acl, _) = client.get_acl(node).await?;
+    client.delete(node, None).await?;
     let mut first_seen = None;
     for _ in 0..RESET_ATTEMPTS {
-        let (acls, stat) = match client.get_acl(path).await {
+        let (acl, stat) = match client.get_acl(path).await {
             Err(Error::NoNode) => return Ok(()),
             result => result?,
         };
         if *first_seen.get_or_insert(stat.czxid) != stat.czxid {
             return Ok(());
         }
-        if stat.data_length > 0 || acls != *Acls::anyone_all() {
+        if stat.data_length > 0 || (acl != own_acl && acl != Acl::open()) {
             return Err(BackendError::Permanent(format!(
                 "znode {path:?} has run out of sequence numbers, and has data or an ACL that \
                  lockwright did not write (delete and recreate it)"

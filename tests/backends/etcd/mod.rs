@@ -1,7 +1,14 @@
 //! etcd: faults, lease lifetime and interoperability with `etcdctl lock`.
 
+mod limits;
 mod safety;
+mod security;
+mod traffic;
 
+use std::io::{Write, read_to_string};
+use std::net::TcpStream;
+
+use anyhow::ensure;
 use lockwright::Client;
 use tokio::time::{Instant, sleep};
 
@@ -27,6 +34,24 @@ fn etcdctl(server: &Service, args: &[&str]) -> std::process::Command {
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
     command
+}
+
+fn run(server: &Service, args: &[&str]) -> Result<String> {
+    let output = etcdctl(server, args).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Returns the sum of a Prometheus metric over all its labels.
+fn metric(server: &Service, name: &str) -> Result<u64> {
+    let mut stream = TcpStream::connect(("127.0.0.1", server.port()))?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    let values: Vec<f64> = read_to_string(stream)?
+        .lines()
+        .filter_map(|line| line.strip_prefix(name)?.rsplit(' ').next()?.parse().ok())
+        .collect();
+    ensure!(!values.is_empty(), "etcd has no metric {name}");
+    Ok(values.iter().sum::<f64>() as u64)
 }
 
 #[test]
@@ -89,6 +114,7 @@ async fn shares_locks_with_etcdctl() -> Result {
 
 /// One of three members is killed or paused, or leadership moves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: run by scripts/nightly services"]
 async fn survives_one_member_failing() -> Result {
     let mut members = tokio::task::spawn_blocking(Service::etcd_cluster).await?;
     let url = Service::url_of(&members);

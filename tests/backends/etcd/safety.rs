@@ -1,12 +1,12 @@
 //! Foreign data, suspended futures, unresponsive waiters and data loss.
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::Client;
 use tokio::time::sleep;
 
-use super::etcdctl;
+use super::run;
 use crate::ephemeral::{
     assert_fenced_value_is_refused, assert_suspended_acquire_leaves_no_node,
     assert_unresponsive_waiter_expires, next_token,
@@ -14,12 +14,6 @@ use crate::ephemeral::{
 use crate::harness::LEASE;
 use crate::support::service::Service;
 use crate::{MILLI, Result};
-
-fn run(server: &Service, args: &[&str]) -> Result<String> {
-    let output = etcdctl(server, args).output()?;
-    ensure!(output.status.success(), "{output:?}");
-    Ok(String::from_utf8(output.stdout)?)
-}
 
 fn grant_lease(server: &Service) -> Result<String> {
     let output = run(server, &["lease", "grant", "600"])?;

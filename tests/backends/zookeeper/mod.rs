@@ -1,7 +1,10 @@
 //! ZooKeeper: faults, session lifetime and interoperability with Apache Curator.
 
+mod limits;
 mod safety;
+mod security;
 mod server;
+mod traffic;
 
 use lockwright::Client;
 use tokio::runtime::Runtime;
@@ -125,6 +128,7 @@ async fn shares_locks_with_curator() -> Result {
 
 /// Fails a follower (member 0), then the leader (member 2), then its successor (member 1).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: run by scripts/nightly services"]
 async fn survives_one_member_failing() -> Result {
     let mut members = tokio::task::spawn_blocking(Service::zookeeper_cluster).await?;
     let url = Service::url_of(&members);
@@ -142,6 +146,7 @@ async fn unclaimed_grant_is_released() -> Result {
 
 /// One of these futures starts opening the replacement session.
 #[tokio::test]
+#[ignore = "long: run by scripts/nightly services"]
 async fn unpolled_future_does_not_block_a_new_session() -> Result {
     let server = Service::zookeeper();
     let client = Client::connect(server.url()).lease(4000 * MILLI).await?;
@@ -169,6 +174,7 @@ fn hold_outlives_the_acquiring_runtime() -> Result {
 
 /// The first request after a session expires opens the next one, possibly from another runtime.
 #[test]
+#[ignore = "long: run by scripts/nightly services"]
 fn session_outlives_the_runtime_that_opened_it() -> Result {
     let (server, runtime) = (Service::zookeeper(), Runtime::new()?);
     let short_lived = tokio::runtime::Builder::new_multi_thread()

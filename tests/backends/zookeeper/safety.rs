@@ -6,7 +6,6 @@ use anyhow::Context;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
 use tokio::time::sleep;
-use zookeeper_client::{Acl, Acls, AuthId, CreateMode, CreateOptions, Permission};
 
 use super::server::Server;
 use crate::clients::wait_for_waiters;
@@ -15,11 +14,9 @@ use crate::ephemeral::{
     assert_unresponsive_waiter_expires, next_token,
 };
 use crate::harness::LEASE;
+use crate::support::service::zookeeper_shell;
 use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
-
-const PERSISTENT: CreateOptions = CreateMode::Persistent.with_acls(Acls::anyone_all());
-const EPHEMERAL: CreateOptions = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
 
 /// A leader cannot distinguish paused followers from followers that have elected its successor.
 #[tokio::test]
@@ -73,12 +70,11 @@ async fn sequence_overflow_preserves_exclusion_and_token_order() -> Result {
     )?;
 
     // Resetting the counter must not delete another application's data.
-    let raw = zookeeper_client::Client::connect(&server.address()).await?;
-    raw.set_data("/b", b"theirs", None).await?;
+    zookeeper_shell(server.port, &["set /b theirs"]);
     client.lock("b").await?.unlock().await?;
     let result = client.lock("b").await;
     assert!(matches!(result, Err(LockError::Refused(_))), "{result:?}");
-    assert_eq!(raw.get_data("/b").await?.0, b"theirs");
+    assert!(zookeeper_shell(server.port, &["get /b"]).contains("theirs"));
     Ok(())
 }
 
@@ -86,7 +82,6 @@ async fn sequence_overflow_preserves_exclusion_and_token_order() -> Result {
 async fn foreign_znodes_are_ignored_or_refused() -> Result {
     let server = Server::standalone()?;
     let client = Client::connect(server.url()).await?;
-    let raw = zookeeper_client::Client::connect(&server.address()).await?;
     let paths = [
         "/a",
         "/%61",
@@ -95,14 +90,12 @@ async fn foreign_znodes_are_ignored_or_refused() -> Result {
         "/a/_c_6f1c2a34-5b6d-4e7f-8a9b-0c1d2e3f4a5b-latch-0000000000",
         "/a/_c_6f1c2a34-5b6d-4e7f-8a9b-0c1d2e3f4a5b-task-0000000001",
     ];
-    for path in paths {
-        raw.create(path, b"theirs", &PERSISTENT).await?;
-    }
+    let shell = |commands: &[String]| zookeeper_shell(server.port, commands);
+    let mut commands = Vec::from(paths.map(|path| format!("create {path} theirs")));
+    commands.push("create /private secret world:anyone:a".to_owned());
+    commands.push("create -e /member".to_owned());
+    shell(&commands);
     assert!(client.inspect("*").await?.is_empty());
-    let acls = [Acl::new(Permission::ADMIN, AuthId::anyone())];
-    let unreadable = CreateMode::Persistent.with_acls(Acls::new(&acls));
-    raw.create("/private", b"", &unreadable).await?;
-    raw.create("/member", b"", &EPHEMERAL).await?;
 
     let _guard = client.lock("a").try_lock().await?.context("a free lock")?;
     let locks = client.inspect("*").await?;
@@ -111,9 +104,8 @@ async fn foreign_znodes_are_ignored_or_refused() -> Result {
     assert_fenced_value_is_refused(&client, "a").await;
     let result = client.lock("member").await;
     assert!(matches!(result, Err(LockError::Refused(_))), "{result:?}");
-    for path in paths {
-        assert_eq!(raw.get_data(path).await?.0, b"theirs");
-    }
+    let values = shell(&paths.map(|path| format!("get {path}")));
+    assert_eq!(values.matches("theirs").count(), paths.len(), "{values}");
     Ok(())
 }
 
@@ -138,6 +130,7 @@ async fn unresponsive_waiter_expires_after_one_lease() -> Result {
 
 /// Follows the recovery procedure in `docs/backends/zookeeper.md`.
 #[tokio::test]
+#[ignore = "long: run by scripts/nightly services"]
 async fn raising_the_epoch_restores_token_order() -> Result {
     let first_token = async |epoch| next_token(&Server::ensemble(epoch)?[0].url()).await;
     let highest = first_token(20).await?;

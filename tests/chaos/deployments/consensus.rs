@@ -10,7 +10,8 @@ use super::Deployment;
 use crate::LEASE;
 use crate::network::{Network, hosts};
 use crate::schedule::Target;
-use crate::support::proxy::Proxy;
+use crate::support::proxy::{Direction, Proxy};
+use crate::support::server::free_port;
 use crate::support::service::Service;
 use crate::support::time::eventually;
 use crate::workload::Workload;
@@ -23,11 +24,33 @@ pub trait Flavor {
     const STATUS_REQUEST: &str;
     const LEADER_MARKER: &str;
 
-    fn start() -> [Service; 3];
+    fn start_member(index: usize, peers: &[Peer]) -> Service;
+}
+
+/// Where the other members reach a member.
+pub struct Peer {
+    pub port: u16,
+    /// In front of `port`.
+    pub proxy: Proxy,
+    #[cfg(feature = "zookeeper")]
+    pub election_port: u16,
+}
+
+impl Peer {
+    fn new() -> Self {
+        let port = free_port();
+        Self {
+            port,
+            proxy: Proxy::to(port),
+            #[cfg(feature = "zookeeper")]
+            election_port: free_port(),
+        }
+    }
 }
 
 pub struct Consensus<F> {
     members: [Service; 3],
+    peers: [Peer; 3],
     leader: usize,
     network: Network,
     flavor: PhantomData<F>,
@@ -40,6 +63,10 @@ pub enum Fault {
     PauseLeader,
     /// Both followers are paused, which leaves the leader with clients but without a quorum.
     IsolateLeader,
+    /// The followers cannot reach the leader and elect another, while all three keep their clients.
+    PartitionLeader,
+    /// No member can replicate to another.
+    PartitionAll,
 }
 
 impl<F: Flavor> Deployment for Consensus<F> {
@@ -50,15 +77,25 @@ impl<F: Flavor> Deployment for Consensus<F> {
         Fault::CrashMember,
         Fault::PauseLeader,
         Fault::IsolateLeader,
+        Fault::PartitionLeader,
+        Fault::PartitionAll,
     ];
 
     const WORKLOAD: Workload = F::WORKLOAD;
 
     async fn start() -> Self {
-        let members = F::start();
+        let peers = [(); 3].map(|()| Peer::new());
+        // No member becomes ready without a quorum.
+        let members = std::thread::scope(|scope| {
+            let peers = &peers;
+            [0, 1, 2]
+                .map(|index| scope.spawn(move || F::start_member(index, peers)))
+                .map(|member| member.join().expect("start a member"))
+        });
         let network = Network::to(&members.each_ref().map(Service::port));
         let mut deployment = Self {
             members,
+            peers,
             leader: 0,
             network,
             flavor: PhantomData,
@@ -86,6 +123,8 @@ impl<F: Flavor> Deployment for Consensus<F> {
             Fault::CrashLeader => self.crash(leader, target).await,
             Fault::CrashMember => self.crash(target.member, target).await,
             Fault::PauseLeader => self.pause(&[leader], target).await,
+            Fault::PartitionLeader => partition(&self.peers[leader..=leader], target).await,
+            Fault::PartitionAll => partition(&self.peers, target).await,
             Fault::IsolateLeader => {
                 self.pause(&[(leader + 1) % 3, (leader + 2) % 3], target)
                     .await
@@ -127,4 +166,13 @@ impl<F: Flavor> Consensus<F> {
         sleep(target.duration).await;
         signal("CONT");
     }
+}
+
+async fn partition(peers: &[Peer], target: Target) {
+    for peer in peers {
+        peer.proxy.black_hole(Direction::ToServer);
+        peer.proxy.black_hole(Direction::ToClient);
+    }
+    sleep(target.duration).await;
+    peers.iter().for_each(|peer| peer.proxy.heal());
 }

@@ -1,6 +1,6 @@
 //! A three-member etcd cluster.
 
-use super::consensus::{Consensus, Flavor};
+use super::consensus::{Consensus, Flavor, Peer};
 use crate::support::service::Service;
 
 struct Etcd;
@@ -10,8 +10,19 @@ impl Flavor for Etcd {
     const STATUS_REQUEST: &str = "GET /metrics HTTP/1.0\r\n\r\n";
     const LEADER_MARKER: &str = "\netcd_server_is_leader 1";
 
-    fn start() -> [Service; 3] {
-        Service::etcd_cluster()
+    fn start_member(index: usize, peers: &[Peer]) -> Service {
+        let url = |port: u16| format!("http://127.0.0.1:{port}");
+        let member = |(id, peer): (usize, &Peer)| format!("m{id}={}", url(peer.proxy.port()));
+        let cluster: Vec<_> = peers.iter().enumerate().map(member).collect();
+        Service::etcd_with(&[
+            &format!("--name=m{index}"),
+            &format!("--initial-cluster={}", cluster.join(",")),
+            &format!("--listen-peer-urls={}", url(peers[index].port)),
+            &format!(
+                "--initial-advertise-peer-urls={}",
+                url(peers[index].proxy.port())
+            ),
+        ])
     }
 }
 

@@ -1,6 +1,6 @@
 //! A three-member ZooKeeper ensemble.
 
-use super::consensus::{Consensus, Flavor};
+use super::consensus::{Consensus, Flavor, Peer};
 use crate::support::service::Service;
 use crate::workload::Workload;
 
@@ -16,8 +16,19 @@ impl Flavor for ZooKeeper {
     const STATUS_REQUEST: &str = "srvr";
     const LEADER_MARKER: &str = "Mode: leader";
 
-    fn start() -> [Service; 3] {
-        Service::zookeeper_cluster()
+    fn start_member(index: usize, peers: &[Peer]) -> Service {
+        let member = |(id, peer): (usize, &Peer)| {
+            let port = if id == index {
+                peer.port
+            } else {
+                peer.proxy.port()
+            };
+            format!("server.{id}=127.0.0.1:{port}:{}\n", peer.election_port)
+        };
+        Service::zookeeper_member(
+            index,
+            &peers.iter().enumerate().map(member).collect::<String>(),
+        )
     }
 }
 

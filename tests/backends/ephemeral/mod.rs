@@ -1,5 +1,9 @@
 //! Scenarios for etcd and ZooKeeper, where a ticket's node lives as long as its client's session.
 
+pub mod connection;
+pub mod load;
+pub mod security;
+
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
@@ -68,4 +72,23 @@ pub async fn next_token(url: &str) -> Result<i64> {
     let token = guard.token();
     guard.unlock().await?;
     Ok(token)
+}
+
+/// Waits until the client has picked up new credentials.
+pub async fn wait_until_accepted(client: &Client) {
+    with_timeout("the server to accept the client", async {
+        while client.inspect("a").await.is_err() {
+            sleep(10 * MILLI).await;
+        }
+    })
+    .await
+}
+
+/// Asserts that the server checks of `lockwright doctor` mention all `findings`.
+#[cfg(feature = "cli")]
+pub async fn assert_diagnosis(client: &Client, findings: &[&str]) {
+    let report = format!("{:?}", lockwright::cli_support::diagnose(client).await);
+    for finding in findings {
+        assert!(report.contains(finding), "{finding:?} is not in {report}");
+    }
 }

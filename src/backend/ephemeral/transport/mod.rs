@@ -1,0 +1,144 @@
+//! One connection at a time to any member of a cluster.
+//!
+//! A background task owns the connection, so a caller that is cancelled or suspended cannot stall
+//! it, and no number of callers can open a second one. After any failure the task moves on to the
+//! next member. It backs off once all members have failed.
+//!
+//! Start with [`Failover`]. A service implements [`Protocol`].
+
+mod dialer;
+mod liveness;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{BoxFuture, select};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+pub use self::dialer::{Credentials, Dialer, Stream, transport_error};
+pub use self::liveness::Liveness;
+use crate::backend::policy::ConnectionPolicy;
+use crate::protocol::{BackendError, Result};
+use crate::url::HostPort;
+
+/// How long a connection must last to reset the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+
+#[async_trait]
+pub trait Protocol: Send + Sync + 'static {
+    /// A handle for sending requests on one connection.
+    type Client: Clone + Send + Sync;
+
+    /// Connects and authenticates.
+    async fn connect(&mut self, member: &HostPort) -> Result<Connected<Self::Client>>;
+
+    /// Runs when the backend is dropped while it is connected.
+    async fn close(_client: &Self::Client) {}
+}
+
+pub struct Connected<C> {
+    pub client: C,
+    /// Serves the connection until it fails. Dropping it must fail all requests and watches.
+    pub driver: BoxFuture<'static, BackendError>,
+}
+
+/// Provides the current connection. The background task ends when this is dropped.
+pub struct Failover<C> {
+    /// `None` while connecting, and an error while backing off.
+    state: watch::Receiver<Option<Result<C>>>,
+}
+
+impl<C: Clone + Send + Sync + 'static> Failover<C> {
+    /// Starts connecting to `members`, in their order.
+    pub fn spawn(
+        protocol: impl Protocol<Client = C>,
+        members: Vec<HostPort>,
+        policy: ConnectionPolicy,
+    ) -> Self {
+        let (sender, state) = watch::channel(None);
+        let supervisor = Supervisor {
+            protocol,
+            members,
+            policy,
+        };
+        tokio::spawn(supervisor.run(sender));
+        Self { state }
+    }
+
+    /// Returns the current connection, or the outcome of the latest attempt to open one.
+    pub async fn client(&self) -> Result<C> {
+        let mut state = self.state.clone();
+        let outcome = state.wait_for(Option::is_some).await;
+        outcome
+            .ok()
+            .and_then(|outcome| outcome.clone())
+            .unwrap_or_else(|| Err(connection_lost()))
+    }
+}
+
+pub fn connection_lost() -> BackendError {
+    BackendError::transient("connection lost")
+}
+
+struct Supervisor<P> {
+    protocol: P,
+    /// The member to try next comes first.
+    members: Vec<HostPort>,
+    policy: ConnectionPolicy,
+}
+
+impl<P: Protocol> Supervisor<P> {
+    async fn run(mut self, state: watch::Sender<Option<Result<P::Client>>>) {
+        let mut backoff = self.policy.backoff();
+        loop {
+            state.send_replace(None);
+            let connected = tokio::select! {
+                biased;
+                () = state.closed() => return,
+                connected = self.connect_to_any() => connected,
+            };
+            let connected_at = Instant::now();
+            let error = match connected {
+                Ok(Connected { client, mut driver }) => {
+                    state.send_replace(Some(Ok(client.clone())));
+                    tokio::select! {
+                        error = &mut driver => error,
+                        () = state.closed() => {
+                            select(P::close(&client), driver).await;
+                            return;
+                        }
+                    }
+                }
+                Err(error) => error,
+            };
+            tracing::debug!(%error, "connection failed");
+            if connected_at.elapsed() >= STABLE_AFTER {
+                backoff.reset();
+            } else {
+                state.send_replace(Some(Err(error)));
+                sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+
+    /// Tries each member once. A rejection is permanent only if it comes from a majority, because
+    /// one member may be misconfigured while the others are briefly unavailable.
+    async fn connect_to_any(&mut self) -> Result<Connected<P::Client>> {
+        let mut rejections = Vec::new();
+        let mut outage = connection_lost();
+        for _ in 0..self.members.len() {
+            let connect = self.protocol.connect(&self.members[0]);
+            let outcome = timeout(self.policy.connect_timeout, connect).await;
+            self.members.rotate_left(1);
+            match outcome {
+                Ok(Ok(connected)) => return Ok(connected),
+                Ok(Err(error @ BackendError::Permanent(_))) => rejections.push(error),
+                Ok(Err(error)) => outage = error,
+                Err(_) => outage = BackendError::transient("connection timed out"),
+            }
+        }
+        let is_rejected = rejections.len() > self.members.len() / 2;
+        Err(rejections.pop().filter(|_| is_rejected).unwrap_or(outage))
+    }
+}

@@ -1,0 +1,152 @@
+//! The handshake, which starts a session or resumes it on another connection.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use super::connection::{Client, Socket};
+use super::error::Error;
+use super::wire::{AUTH_XID, Encoder, OpCode, PING_XID};
+use crate::backend::ephemeral::transport::{Connected, Credentials, Dialer, Protocol};
+use crate::protocol::{BackendError, Result};
+use crate::url::HostPort;
+
+const PROTOCOL_VERSION: i32 = 0;
+
+#[derive(Clone)]
+pub struct Settings {
+    pub dialer: Dialer,
+    pub credentials: Option<Credentials>,
+    /// The session timeout to request.
+    pub lease: Duration,
+    pub max_request_bytes: usize,
+}
+
+impl Settings {
+    /// Returns `<user>:<password>`, with the provider's current password.
+    fn login(&self) -> Option<String> {
+        let Credentials { user, password } = self.credentials.as_ref()?;
+        Some(format!("{user}:{}", password()))
+    }
+}
+
+/// The default value requests a new session.
+#[derive(Clone, Default)]
+pub struct SessionInfo {
+    pub id: i64,
+    pub timeout: Duration,
+    password: Bytes,
+}
+
+pub struct Connector {
+    settings: Settings,
+    /// The latest connection, whose session the next one resumes.
+    previous: Option<Arc<Client>>,
+}
+
+impl Connector {
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            previous: None,
+        }
+    }
+
+    /// A server that is behind this transaction refuses us, so reads never go back in time.
+    fn last_zxid(&self) -> i64 {
+        self.previous
+            .as_ref()
+            .map_or(0, |client| client.last_zxid.load(SeqCst))
+    }
+
+    /// Returns `None` if the previous session has expired.
+    async fn open_session(&self, socket: &mut Socket) -> Result<Option<SessionInfo>> {
+        let resumed = self
+            .previous
+            .as_ref()
+            .map(|client| client.session.clone())
+            .unwrap_or_default();
+        let accepts_read_only_server = false;
+        let request = Encoder::default()
+            .int(PROTOCOL_VERSION)
+            .long(self.last_zxid())
+            .int(self.settings.lease.as_millis() as i32)
+            .long(resumed.id)
+            .buffer(resumed.password)
+            .boolean(accepts_read_only_server);
+        let mut reply = socket.exchange(Encoder::default().buffer(request)).await?;
+        let _protocol_version = reply.int()?;
+        let Ok(millis @ 1..) = u64::try_from(reply.int()?) else {
+            return Ok(None);
+        };
+        Ok(Some(SessionInfo {
+            timeout: Duration::from_millis(millis),
+            id: reply.long()?,
+            password: reply.buffer()?,
+        }))
+    }
+
+    /// An identity belongs to a connection rather than to its session.
+    async fn authenticate(socket: &mut Socket, login: Option<&str>) -> Result<()> {
+        if let Some(login) = login {
+            let unused_type = 0;
+            let body = Encoder::default()
+                .int(unused_type)
+                .buffer("digest")
+                .buffer(login);
+            let auth = Encoder::default().request(AUTH_XID, OpCode::Auth, &body);
+            socket.exchange(auth).await?.reply_header()?.outcome?;
+        }
+        // A server that enforces authentication rejects the first request after the handshake.
+        let ping = Encoder::default().request(PING_XID, OpCode::Ping, &Encoder::default());
+        Ok(socket.exchange(ping).await?.reply_header()?.outcome?)
+    }
+}
+
+#[async_trait]
+impl Protocol for Connector {
+    type Client = Arc<Client>;
+
+    async fn connect(&mut self, member: &HostPort) -> Result<Connected<Arc<Client>>> {
+        // Servers that have lost data never report the expiry: they disconnect because of our zxid.
+        self.previous
+            .take_if(|client| client.liveness.idle_time() > client.session.timeout);
+        loop {
+            let mut socket = Socket::new(self.settings.dialer.dial(member, None).await?);
+            let Some(session) = self.open_session(&mut socket).await? else {
+                self.previous.take().ok_or(Error::SessionExpired)?;
+                continue;
+            };
+            let login = self.settings.login();
+            Self::authenticate(&mut socket, login.as_deref()).await?;
+            let Connected { client, driver } =
+                socket.into_client(member, session, self.last_zxid(), &self.settings);
+            self.previous = Some(client.clone());
+            let rotation = await_rotation(client.clone(), self.settings.clone(), login);
+            let driver = Box::pin(async move {
+                tokio::select! {
+                    error = driver => error,
+                    () = rotation => BackendError::transient("reconnecting with a new password"),
+                }
+            });
+            return Ok(Connected { client, driver });
+        }
+    }
+
+    async fn close(client: &Arc<Client>) {
+        let _ = client.call(OpCode::CloseSession, Encoder::default()).await;
+    }
+}
+
+/// Completes when a request is denied after the password has changed.
+async fn await_rotation(client: Arc<Client>, settings: Settings, login: Option<String>) {
+    loop {
+        client.denied.notified().await;
+        if settings.login() != login {
+            return;
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! How many requests a client sends, as counted by the server.
+
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use lockwright::{Client, Lock, Owner};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::time::{TEST_TIMEOUT, with_timeout};
+use crate::{MILLI, Result};
+
+/// Covers two rechecks of every waiter.
+const IDLE_WINDOW: Duration = Duration::from_secs(3);
+
+/// Returns the median increase of `counter` per uncontended lock, without and with an owner.
+/// The median ignores heartbeats and the watch of a delayed holder.
+pub async fn cost_per_lock(client: &Client, counter: impl Fn() -> Result<u64>) -> Result<[u64; 2]> {
+    let median = async || -> Result<u64> {
+        let mut costs = Vec::new();
+        for _ in 0..15 {
+            let before = counter()?;
+            client.lock("uncontended").await?.unlock().await?;
+            costs.push(counter()? - before);
+        }
+        costs.sort();
+        Ok(costs[costs.len() / 2])
+    };
+    Ok([median().await?, Owner::new().scope(median()).await?])
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Target {
+    DistinctNames,
+    FairLock,
+    Semaphore,
+}
+
+impl Target {
+    pub const ALL: [Self; 3] = [Self::DistinctNames, Self::FairLock, Self::Semaphore];
+
+    fn lock(self, client: &Client, index: usize) -> Lock {
+        match self {
+            Self::DistinctNames => client.lock(index.to_string()),
+            Self::FairLock => client.fair_lock("fair"),
+            // With a weight, each task has its own node instead of waiting locally.
+            Self::Semaphore => client.semaphore("permits", 4).weight(2),
+        }
+    }
+
+    fn capacity(self, waiters: usize) -> usize {
+        match self {
+            Self::DistinctNames => waiters,
+            Self::FairLock => 1,
+            Self::Semaphore => 2,
+        }
+    }
+}
+
+/// Queues `count` waiters per target on a client with the default lease, whose requests `requests`
+/// counts. Asserts less than one request per second for every ten waiters, and that they wake up.
+pub async fn assert_idle_waiters_are_quiet(
+    url: &str,
+    targets: &[Target],
+    count: usize,
+    requests: impl Fn() -> Result<u64>,
+) -> Result {
+    let holder = Client::connect(url)
+        .lease(Duration::from_secs(3600))
+        .await?;
+    let client = Client::connect(url).await?;
+    let (mut guards, mut waiters) = (Vec::new(), JoinSet::new());
+    for target in targets {
+        let acquires =
+            stream::iter(0..target.capacity(count)).map(|index| target.lock(&holder, index).lock());
+        guards.push(
+            acquires
+                .buffer_unordered(32)
+                .try_collect::<Vec<_>>()
+                .await?,
+        );
+        for index in 0..count {
+            waiters.spawn(target.lock(&client, index).lock());
+        }
+    }
+    let settle = async {
+        while holder
+            .inspect("*")
+            .await?
+            .iter()
+            .map(|lock| lock.waiters.len())
+            .sum::<usize>()
+            < waiters.len()
+        {
+            sleep(500 * MILLI).await;
+        }
+        loop {
+            let (started, before) = (Instant::now(), requests()?);
+            sleep(IDLE_WINDOW).await;
+            let rate = (requests()? - before) / started.elapsed().as_secs();
+            println!("{count} waiters each for {targets:?}: {rate} requests per second");
+            if rate < waiters.len() as u64 / 10 {
+                return anyhow::Ok(());
+            }
+        }
+    };
+    let settled = timeout(3 * TEST_TIMEOUT, settle).await;
+    let finished = waiters.try_join_next();
+    assert!(finished.is_none(), "{finished:?}");
+    settled??;
+
+    drop(guards);
+    let mut granted = Vec::new();
+    for _ in 0..targets.iter().map(|target| target.capacity(count)).sum() {
+        granted.push(
+            with_timeout("a handoff", waiters.join_next())
+                .await
+                .expect("a waiter")??,
+        );
+    }
+    Ok(())
+}

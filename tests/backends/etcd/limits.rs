@@ -1,0 +1,134 @@
+//! Quotas, application data below a lock's name, and leases that the server changes.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use lockwright::Client;
+
+use super::{metric, run};
+use crate::Result;
+use crate::ephemeral::security::assert_refused;
+use crate::support::service::Service;
+use crate::support::time::with_timeout;
+
+#[tokio::test]
+async fn full_server_refuses_locks_until_it_is_compacted() -> Result {
+    let server = Service::etcd_with(&["--quota-backend-bytes=300000"]);
+    let client = Client::connect(server.url()).await?;
+    let guard = client.lock("a").await?;
+    let fill = async { while client.fenced("v").set(1, &"x".repeat(20_000)).await.is_ok() {} };
+    with_timeout("the quota to be reached", fill).await;
+    assert_refused(client.lock("b").await, "alarm disarm");
+    #[cfg(feature = "cli")]
+    crate::ephemeral::assert_diagnosis(
+        &client,
+        &["NOSPACE", "never been compacted", "size 1", "is supported"],
+    )
+    .await;
+    guard.unlock().await?;
+
+    let revision = metric(&server, "etcd_debugging_mvcc_current_revision")?.to_string();
+    run(&server, &["compact", "--physical", &revision])?;
+    run(&server, &["defrag"])?;
+    run(&server, &["alarm", "disarm"])?;
+    assert!(client.inspect("*").await?.is_empty());
+    client.lock("b").await?.unlock().await?;
+    #[cfg(feature = "cli")]
+    crate::ephemeral::assert_diagnosis(&client, &["has been compacted", "no alarms"]).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn oversized_value_is_refused() -> Result {
+    let server = Service::etcd();
+    let client = Client::connect(server.url()).await?;
+    // The first exceeds Raft's limit, and the second also that of gRPC.
+    for bytes in [1_600_000, 3_000_000] {
+        assert_refused(
+            client.fenced("a").set(1, &"x".repeat(bytes)).await,
+            "--max-request-bytes",
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_values_below_a_lock_are_read_only_once() -> Result {
+    const VALUE_BYTES: usize = 1_000_000;
+    let server = Service::etcd();
+    let client = Client::connect(server.url()).await?;
+    for index in 0..5 {
+        client
+            .fenced(format!("docs/{index}"))
+            .set(1, &"x".repeat(VALUE_BYTES))
+            .await?;
+    }
+    client.lock("docs").await?.unlock().await?;
+
+    let bytes_sent = || metric(&server, "etcd_network_client_grpc_sent_bytes_total");
+    let before = bytes_sent()?;
+    let guard = client.rw_lock("docs").read().await?;
+    assert!(
+        tokio::spawn(client.fair_lock("docs").try_lock())
+            .await??
+            .is_none()
+    );
+    assert_eq!(client.inspect("*").await?.len(), 1);
+    guard.unlock().await?;
+    assert!(bytes_sent()? - before < VALUE_BYTES as u64);
+    Ok(())
+}
+
+/// Go's mutex waits for every older key below its name. Released clients expect a value at
+/// `<name>:fenced`, so it cannot move, and the docs recommend these names instead.
+#[tokio::test]
+async fn values_beside_a_lock_do_not_block_etcdctl() -> Result {
+    let server = Service::etcd();
+    let client = Client::connect(server.url()).await?;
+    for name in ["docs", "docs:1", "other/1"] {
+        client.fenced(name).set(1, "x").await?;
+        assert!(run(&server, &["get", &format!("{name}:fenced")])?.contains("1 x"));
+    }
+    let mut lock =
+        tokio::process::Command::from(super::etcdctl(&server, &["lock", "docs", "true"]));
+    assert!(
+        with_timeout("etcdctl", lock.kill_on_drop(true).output())
+            .await?
+            .status
+            .success()
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn restart_does_not_stretch_keep_for() -> Result {
+    const KEEP: Duration = Duration::from_secs(4);
+    let mut server = Service::etcd();
+    let client = Client::connect(server.url()).await?;
+    client.lock("long").await?.keep_for(100 * KEEP).await?;
+    client.lock("short").await?.keep_for(KEEP).await?;
+    server.kill();
+    tokio::time::sleep(KEEP + Duration::from_secs(1)).await;
+    server.restart();
+
+    let client = Client::connect(server.url()).await?;
+    assert!(client.lock("short").try_lock().await?.is_some());
+    assert!(client.lock("long").try_lock().await?.is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn revoked_session_is_replaced_before_its_next_renewal() -> Result {
+    let server = Service::etcd();
+    let client = Client::connect(server.url())
+        .lease(Duration::from_secs(600))
+        .await?;
+    let guard = client.lock("a").await?;
+    let leases = run(&server, &["lease", "list"])?;
+    run(
+        &server,
+        &["lease", "revoke", leases.lines().last().context("a lease")?],
+    )?;
+    with_timeout("the loss", guard.lost()).await;
+    Ok(client.lock("b").await?.unlock().await?)
+}

@@ -1,0 +1,91 @@
+//! `jute.maxbuffer`, and sessions that the server has dropped.
+
+use lockwright::{Client, Owner};
+
+use crate::Result;
+use crate::clients::wait_until_no_locks;
+use crate::ephemeral::security::assert_refused;
+use crate::harness::LEASE;
+use crate::support::proxy::{Direction, Proxy};
+use crate::support::service::Service;
+use crate::support::time::with_timeout;
+
+#[tokio::test]
+async fn oversized_value_is_refused_without_a_disconnect() -> Result {
+    // The default limit, less the header, the path `/a%value`, two integers and the token.
+    const LARGEST: usize = 0xF_FFFF - 8 - 12 - 8 - 2;
+    let server = Service::zookeeper();
+    let proxy = Proxy::to(server.port());
+    let client = Client::connect(server.url_at(proxy.port())).await?;
+    let connections = proxy.connections();
+    let value = client.fenced("a");
+    value.set(1, &"x".repeat(LARGEST)).await?;
+    assert_refused(
+        value.set(1, &"x".repeat(LARGEST + 1)).await,
+        "jute_maxbuffer",
+    );
+    assert_eq!(value.get().await?.map(|text| text.len()), Some(LARGEST));
+    assert_eq!(proxy.connections(), connections);
+
+    let strict = Client::connect(format!("{}?jute_maxbuffer=2000&lease=1m", server.url())).await?;
+    assert_refused(
+        strict.fenced("b").set(1, &"x".repeat(2000)).await,
+        "limit of 2000",
+    );
+    #[cfg(feature = "cli")]
+    crate::ephemeral::assert_diagnosis(
+        &strict,
+        &["is supported", "standalone", "maxSessionTimeout", "`acl`"],
+    )
+    .await;
+    Ok(())
+}
+
+/// The server logs the end of a session as one record with all its paths.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_restarts_after_the_fullest_session_expires() -> Result {
+    let mut server = Service::zookeeper();
+    let proxy = Proxy::to(server.port());
+    let client = Client::connect(server.url_at(proxy.port()))
+        .lease(2 * LEASE)
+        .await?;
+    let owner = Owner::from("o".repeat(99_000));
+    let mut guards = Vec::new();
+    for index in 0..20 {
+        guards.push(owner.scope(client.lock(index.to_string())).await?);
+    }
+    assert_refused(owner.scope(client.lock("last")).await, "several clients");
+    guards.remove(0).unlock().await?;
+    guards.push(owner.scope(client.lock("last")).await?);
+
+    proxy.black_hole(Direction::ToServer);
+    wait_until_no_locks(&Client::connect(server.url()).await?).await;
+    server.restart();
+    proxy.heal();
+    Ok(client.lock("a").await?.unlock().await?)
+}
+
+/// A server that is behind the client disconnects it instead of reporting its session as expired.
+#[tokio::test]
+async fn client_recovers_after_the_server_loses_its_data() -> Result {
+    let (original, wiped) = (Service::zookeeper(), Service::zookeeper());
+    let proxy = Proxy::to(original.port());
+    let client = Client::connect(original.url_at(proxy.port()))
+        .lease(LEASE)
+        .await?;
+    let guard = client.lock("a").await?;
+    proxy.redirect_after(0, wiped.port());
+    proxy.disconnect();
+    with_timeout("the loss", guard.lost()).await;
+    client.lock("b").await?.unlock().await?;
+
+    // A server that is ahead reports the expiry, and the client does not wait for its timeout.
+    let patient = Client::connect(original.url_at(proxy.port())).await?;
+    let writer = Client::connect(original.url()).await?;
+    for _ in 0..50 {
+        writer.lock("c").await?.unlock().await?;
+    }
+    proxy.redirect_after(0, original.port());
+    proxy.disconnect();
+    Ok(patient.lock("d").await?.unlock().await?)
+}
