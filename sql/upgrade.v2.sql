@@ -8,9 +8,14 @@ CREATE OR REPLACE FUNCTION lockwright.lock_v1(
     operation text, name text, my_ticket text, my_permits int, my_total int, my_lease int,
     my_owner text, claim int
 ) RETURNS text LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN lockwright.lock_v2(
+DECLARE
+    reply text := lockwright.lock_v2(
         operation, name, my_ticket, my_permits, my_total, my_lease, my_owner, claim);
+BEGIN
+    IF starts_with(reply, 'queued') THEN
+        PERFORM lockwright.postdate_heartbeats_v2(name, my_ticket, claim * interval '1 ms');
+    END IF;
+    RETURN reply;
 END $$;
 
 -- Give the new functions the owner and grantees of lock_v1, whatever the default privileges are.
@@ -41,5 +46,6 @@ BEGIN
 END $$;
 
 -- Version 1 recorded no heartbeats. Without one, current waiters would lose their positions.
-UPDATE lockwright.ticket SET since = clock_timestamp()
+-- The margin covers what `postdate_heartbeats_v2` would add.
+UPDATE lockwright.ticket SET since = clock_timestamp() + interval '3 s'
 WHERE place IN (SELECT place FROM lockwright.ticket WHERE token IS NULL FOR UPDATE SKIP LOCKED);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lockwright::Client;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::database::Database;
+use super::database::{ALL_PERMITS, Database};
 use crate::clients::wait_for_waiters;
 use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
@@ -56,7 +56,7 @@ async fn dead_writers_stop_blocking_readers() -> Result {
 async fn live_waiters_keep_their_positions() -> Result {
     let database = Database::start().await?;
     let client = Client::connect(database.server.url())
-        .lease(8000 * MILLI)
+        .lease(3000 * MILLI)
         .await?;
     let guard = client.fair_lock("a").await?;
     let mut waiters = Vec::new();
@@ -66,11 +66,54 @@ async fn live_waiters_keep_their_positions() -> Result {
     }
     let places = "SELECT array_agg(place ORDER BY place) FROM lockwright.ticket";
     let before: Vec<i64> = database.value(places).await?;
-    sleep(WAITER_TIMEOUT * 3 / 2).await;
+    sleep(4500 * MILLI).await;
     assert_eq!(database.value::<Vec<i64>>(places).await?, before);
     guard.unlock().await?;
     for waiter in waiters {
         with_timeout("the handoff", waiter).await??.unlock().await?;
     }
+    Ok(())
+}
+
+/// Queues a writer with a 2 s lease through the entry point of one schema version.
+async fn queue_with_short_lease(database: &Database, version: u32, name: &str) -> Result {
+    let ticket = format!("dead-{}:1", fastrand::u64(..));
+    let reply: String = database
+        .value(&format!(
+            "SELECT lockwright.lock_v{version}('acquire', 'lockwright/{name}', '{ticket}',
+            {ALL_PERMITS}, {ALL_PERMITS}, 2000, '{ticket}', 5000)"
+        ))
+        .await?;
+    assert!(reply.starts_with("queued"), "{reply}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_waiters_expire_within_a_short_lease() -> Result {
+    let database = Database::start().await?;
+    let (client, other) = (database.client().await?, database.client().await?);
+    let guard = client.lock("handoff").await?;
+    let _reader = client.rw_lock("read").read().await?;
+    for name in ["handoff", "read"].repeat(3) {
+        queue_with_short_lease(&database, 2, name).await?;
+    }
+    guard.unlock().await?;
+    // Leaves time for two rechecks.
+    sleep(1600 * MILLI).await;
+    assert!(other.lock("handoff").try_lock().await?.is_some());
+    assert!(other.rw_lock("read").read().try_lock().await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn v1_waiter_with_a_short_lease_has_time_for_two_rechecks() -> Result {
+    let database = Database::start().await?;
+    let _guard = database.client().await?.lock("a").await?;
+    // `now()` is the start of the transaction.
+    database.execute("BEGIN").await?;
+    queue_with_short_lease(&database, 1, "a").await?;
+    let sql = "SELECT lockwright.waiter_deadline_v2(since, lease, '5 s') >= now() + interval '3 s'
+        FROM lockwright.ticket WHERE token IS NULL";
+    assert!(database.value::<bool>(sql).await?);
     Ok(())
 }
