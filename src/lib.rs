@@ -2,7 +2,8 @@
 //! style of Redisson.
 //!
 //! Waiters are woken through pub/sub, a watchdog renews each lease, and every grant carries a
-//! fencing token. The same API runs on PostgreSQL, etcd and ZooKeeper, and in memory for tests.
+//! fencing token. The same API runs on PostgreSQL, MySQL, etcd and ZooKeeper, and in memory for
+//! tests.
 //!
 //! # Getting started
 //!
@@ -76,7 +77,7 @@
 //! | `fred` (default) | Redis and Valkey through fred: standalone, Sentinel, Cluster, Redlock and the Redisson format |
 //! | `redis` | The same through the `redis` crate, which takes precedence |
 //! | `tls` | TLS for Redis and Valkey, through rustls |
-//! | `postgres`, `etcd`, `zookeeper` | The backend of that name |
+//! | `postgres`, `mysql`, `etcd`, `zookeeper` | The backend of that name |
 //! | `metrics` | Wait times, hold times and losses, through the `metrics` crate |
 //! | `cli` | The `lockwright` command and its dashboard |
 //!

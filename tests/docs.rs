@@ -49,7 +49,8 @@ fn resolves(page: &Path, link: &str) -> bool {
 
 #[test]
 fn relative_links_and_anchors_resolve() {
-    let other_pages = [".", "lua", "sql", "simulation"].map(|directory| files(directory, "md"));
+    let other_pages =
+        [".", "lua", "sql", "sql/mysql", "simulation"].map(|directory| files(directory, "md"));
     let mut checked = 0;
     let mut broken = Vec::new();
     for page in [manual_pages(), other_pages.concat()].concat() {

@@ -8,6 +8,7 @@
 //! | `redlock` | The same script, on a majority of servers | Pub/sub, then a retry |
 //! | `redisson` | A Lua script with Redisson's keys | Pub/sub, then a retry |
 //! | `postgres` | SQL functions | `NOTIFY` handoff |
+//! | `mysql` | Stored procedures | One poll per client, then a retry |
 //! | `etcd`, `zookeeper` | In each client (`ephemeral`) | A watch, then a retry |
 //!
 //! Each backend has the same skeleton: its `CAPABILITIES`, an `open` function that validates the
@@ -21,6 +22,8 @@ mod ephemeral;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod memory;
+#[cfg(feature = "mysql")]
+mod mysql;
 #[cfg(feature = "network")]
 mod net;
 mod options;
@@ -51,6 +54,7 @@ pub enum BackendKind {
     Redis(Topology, Transport),
     Redlock(Transport),
     Redisson(Topology, Transport),
+    MySql,
     Postgres,
     Etcd(Transport),
     ZooKeeper(Transport),
@@ -85,6 +89,7 @@ impl BackendKind {
             "redisson+unix" => Self::Redisson(Standalone, Unix),
             "redisson-sentinel" => Self::Redisson(Sentinel, Tcp),
             "redissons-sentinel" => Self::Redisson(Sentinel, Tls),
+            "mysql" | "mariadb" => Self::MySql,
             "postgres" | "postgresql" => Self::Postgres,
             "etcd" => Self::Etcd(Tcp),
             "etcds" => Self::Etcd(Tls),
@@ -100,7 +105,7 @@ impl BackendKind {
             _ => {
                 return Err(ConnectError::invalid(
                     "unknown URL scheme: expected redis, rediss, valkey, redis+unix, \
-                     redis-sentinel, redis-cluster, redlock, redisson, postgres, etcd, zookeeper \
+                     redis-sentinel, redis-cluster, redlock, redisson, postgres, mysql, etcd, zookeeper \
                      or memory",
                 ));
             }
@@ -145,6 +150,8 @@ impl BackendKind {
         }
         let handle = match self {
             Self::Memory => memory::open(&url, options),
+            #[cfg(feature = "mysql")]
+            Self::MySql => mysql::open(&mut url, options),
             #[cfg(feature = "driver")]
             Self::Redis(topology, transport) => redis::open(&mut url, options, topology, transport),
             #[cfg(feature = "driver")]
@@ -164,6 +171,8 @@ impl BackendKind {
             Self::Redis(..) | Self::Redlock(_) | Self::Redisson(..) => {
                 Err(options::missing_feature("fred"))
             }
+            #[cfg(not(feature = "mysql"))]
+            Self::MySql => Err(options::missing_feature("mysql")),
             #[cfg(not(feature = "postgres"))]
             Self::Postgres => Err(options::missing_feature("postgres")),
             #[cfg(not(feature = "etcd"))]

@@ -50,6 +50,7 @@ const MAX_HOST_NAME_LEN: usize = 48;
 /// | `redlock://host1,host2,host3` | A majority of three or more independent servers | default |
 /// | `redisson://…`, `redisson-sentinel://…` | Redis, sharing locks with Redisson | default |
 /// | `postgres://user:password@host1,host2/database` | The PostgreSQL primary | `postgres` |
+/// | `mysql://user:password@host1,host2/database` | The MySQL or MariaDB primary | `mysql` |
 /// | `etcd://host1,host2,host3` | etcd | `etcd` |
 /// | `zookeeper://host1,host2,host3/path` | ZooKeeper, below an optional path | `zookeeper` |
 /// | `memory://`, `memory://name` | In-process, for tests | |
@@ -193,7 +194,7 @@ impl Connect {
     /// expire.
     ///
     /// Waiting for replicas also delays the client's other requests. The memory backend ignores
-    /// this option; PostgreSQL, etcd and ZooKeeper reject it.
+    /// this option; PostgreSQL, MySQL, etcd and ZooKeeper reject it.
     pub fn replicas(mut self, count: u8) -> Self {
         self.replicas = Some(count);
         self

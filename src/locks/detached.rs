@@ -44,7 +44,7 @@ impl Guard {
     ///
     /// * [`LockError::Lost`] if the lock was already lost.
     /// * [`LockError::Refused`] if another guard has re-entered the same hold, or the backend is not
-    ///   Redis, PostgreSQL or memory. This guard is released.
+    ///   Redis, PostgreSQL, MySQL or memory. This guard is released.
     ///
     /// # Cancel safety
     ///

@@ -62,7 +62,7 @@ impl Lock {
     /// # Errors
     ///
     /// Returns [`LockError::Refused`] if this is not a semaphore, `permits` is out of range, or the
-    /// backend is not Redis, PostgreSQL or memory. After any other error, it is safe to retry.
+    /// backend is not Redis, PostgreSQL, MySQL or memory. After any other error, it is safe to retry.
     ///
     /// # Examples
     ///
@@ -139,7 +139,7 @@ impl Guard {
     /// # Errors
     ///
     /// Returns [`LockError::Refused`], and changes nothing, if no permit would remain or the
-    /// backend is not Redis, PostgreSQL or memory. Returns [`LockError::Lost`] if the lock was lost.
+    /// backend is not Redis, PostgreSQL, MySQL or memory. Returns [`LockError::Lost`] if the lock was lost.
     ///
     /// # Cancel safety
     ///

@@ -68,7 +68,7 @@ impl Capabilities {
             }
             Feature::PerLockLeases => "a lease per lock (connect a second client with that lease)",
             Feature::IndependentRwLocks => "independent locks with one name (use different names)",
-            Feature::Transfer => "detach or release_permits (use Redis or PostgreSQL)",
+            Feature::Transfer => "detach or release_permits (use Redis, PostgreSQL or MySQL)",
             Feature::Resize => "resize (drain the semaphore, then declare the new size)",
             Feature::FencedDelete => "deleting a fenced value (set an empty one)",
             Feature::KeptHolds => "keep_for (record the completed work in a fenced value)",

@@ -154,11 +154,23 @@ impl Url {
     }
 
     /// Returns whether any of the TLS options that all backends share has not been consumed.
-    #[cfg(feature = "postgres")]
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub fn has_tls_options(&self) -> bool {
         self.options
             .iter()
             .any(|option| TLS_OPTIONS.contains(&option.name.as_str()))
+    }
+
+    /// Accepts `alias` as another spelling of the option `name`.
+    #[cfg(feature = "mysql")]
+    pub fn rename_option(&mut self, alias: &str, name: &str) {
+        for option in self
+            .options
+            .iter_mut()
+            .filter(|option| option.name == alias)
+        {
+            option.name = name.to_owned();
+        }
     }
 
     /// Fails if any option has not been consumed.

@@ -1,9 +1,10 @@
-//! Fault tolerance and interoperability of the PostgreSQL, etcd, ZooKeeper and Redisson backends.
+//! Fault tolerance and interoperability of the SQL, etcd, ZooKeeper and Redisson backends.
 //!
 //! Start at [`scenarios`], which every backend runs against a real server. Each backend module adds
 //! the tests specific to it and is compiled only with its Cargo feature.
 #![cfg(any(
     feature = "postgres",
+    feature = "mysql",
     feature = "etcd",
     feature = "zookeeper",
     feature = "driver"
@@ -22,6 +23,8 @@ mod support;
 mod ephemeral;
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(feature = "mysql")]
+mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "driver")]

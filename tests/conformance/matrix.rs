@@ -135,6 +135,9 @@ backend!(cluster, Setup::Cluster);
 #[cfg(feature = "postgres")]
 backend!(postgres, Setup::Shared(Service::postgres));
 
+#[cfg(feature = "mysql")]
+backend!(mysql, Setup::Shared(Service::mysql));
+
 #[cfg(feature = "etcd")]
 backend!(etcd, Setup::Shared(Service::etcd), unsupported: [
     detach::handle_outlives_its_client_until_it_expires,

@@ -19,7 +19,8 @@ impl Frames {
 
 /// Returns the length of the first request, or `None` if it is incomplete.
 fn length(bytes: &[u8]) -> Option<usize> {
-    if bytes.first()? != &b'*' {
+    // A MySQL packet starts with its length, whose first byte can also be `*`.
+    if bytes.first()? != &b'*' || !bytes.get(1)?.is_ascii_digit() {
         return Some(bytes.len());
     }
     let (arguments, mut offset) = number(bytes, 1)?;

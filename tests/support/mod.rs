@@ -12,6 +12,8 @@ pub mod cluster;
 pub mod fence;
 pub mod frames;
 pub mod logs;
+#[cfg(feature = "mysql")]
+pub mod mysql;
 pub mod proxy;
 pub mod resp;
 pub mod sentinel;

@@ -194,6 +194,7 @@ pub fn until_ready(mut child: Child, log: impl Read + Send + 'static) -> Option<
         [
             "eady to accept",
             "process up",
+            "d: ready for connections",
             "ready to serve",
             "reconfigEnabled",
             "- broadcast",

@@ -1,4 +1,4 @@
-//! Real servers for the PostgreSQL, etcd, ZooKeeper and Redisson backends.
+//! Real servers for the PostgreSQL, MySQL, etcd, ZooKeeper and Redisson backends.
 
 use std::borrow::Borrow;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -73,6 +73,17 @@ impl Service {
     /// Starts PgBouncer in transaction pooling mode, with two connections to `upstream`.
     pub fn pgbouncer(upstream: &Self) -> Self {
         Self::start(&PGBOUNCER, vec![upstream.port])
+    }
+
+    /// Starts MariaDB or MySQL with a passwordless `root` user and the database `app`.
+    #[cfg(feature = "mysql")]
+    pub fn mysql() -> Self {
+        static MYSQL: Kind = Kind {
+            url: "mysql://root@127.0.0.1:PORT/app",
+            kill_signal: "KILL",
+            command: super::mysql::command,
+        };
+        Self::start(&MYSQL, Vec::new())
     }
 
     /// Starts a Redis server with AOF persistence, addressed by a `redisson://` URL.

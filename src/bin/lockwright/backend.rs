@@ -10,8 +10,8 @@ use crate::exit::{self, CliError, Result};
 
 #[derive(clap::Args)]
 pub struct BackendArgs {
-    /// Backend URL, such as redis://user:password@host:6379. All clients that share a lock must
-    /// use the same backend
+    /// Backend URL, such as redis://user:password@host:6379 or mysql://user@host/database. All
+    /// clients that share a lock must use the same backend
     #[arg(long, global = true, env = "LOCKWRIGHT_URL", hide_env_values = true)]
     url: Option<String>,
     /// How long the locks of a crashed process stay held (30s by default). Overrides the URL

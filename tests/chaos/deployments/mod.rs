@@ -9,6 +9,8 @@ mod cluster;
 mod consensus;
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(feature = "mysql")]
+mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redisson;

@@ -1,0 +1,101 @@
+//! The connection settings, parsed from a URL.
+
+use super::keys::Keys;
+use crate::backend::options::BackendOptions;
+use crate::backend::policy::ConnectionPolicy;
+use crate::error::ConnectError;
+use crate::url::{HostPort, Password, Url};
+
+const DEFAULT_PORT: u16 = 3306;
+const DEFAULT_USER: &str = "root";
+
+pub struct Config {
+    pub hosts: Vec<HostPort>,
+    pub database: String,
+    pub user: String,
+    pub password: Option<Password>,
+    #[cfg(feature = "tls")]
+    pub tls: Option<super::tls::Tls>,
+    pub policy: ConnectionPolicy,
+    pub client_id: String,
+    pub keys: Keys,
+}
+
+impl Config {
+    pub fn from_url(url: &mut Url, options: &BackendOptions) -> Result<Self, ConnectError> {
+        let ([_, ..], [database]) = (&url.hosts[..], &url.path[..]) else {
+            return Err(ConnectError::invalid(
+                "invalid MySQL URL: expected mysql://user:password@host/database",
+            ));
+        };
+        let database = database.clone();
+        if options.replicas > 0 {
+            return Err(ConnectError::invalid(
+                "the MySQL backend does not support `replicas` \
+                 (enable semisynchronous replication on the server)",
+            ));
+        }
+        // Common in applications' URLs. Names are sent as bytes and the client always reconnects.
+        for irrelevant in ["charset", "collation", "reconnect"] {
+            url.take_option(irrelevant);
+        }
+        for name in ["ca", "cert", "key"] {
+            url.rename_option(&format!("ssl-{name}"), name);
+            url.rename_option(&format!("ssl_{name}"), name);
+        }
+        let ssl_mode = SslMode::from_url(url)?;
+        #[cfg(not(feature = "tls"))]
+        if matches!(ssl_mode, Some(SslMode::Required | SslMode::Verified)) || url.has_tls_options()
+        {
+            return Err(ConnectError::invalid(
+                "the URL requires TLS (enable lockwright's `tls` feature)",
+            ));
+        }
+        let hosts = url
+            .hosts
+            .iter()
+            .map(|host| HostPort::parse(host, DEFAULT_PORT));
+        Ok(Self {
+            hosts: hosts.collect::<Result<_, _>>()?,
+            database,
+            user: url.user.as_deref().unwrap_or(DEFAULT_USER).to_owned(),
+            password: options.password.clone(),
+            #[cfg(feature = "tls")]
+            tls: super::tls::Tls::from_url(url, ssl_mode)?,
+            policy: ConnectionPolicy::for_lease(options.lease),
+            client_id: options.client_id.clone(),
+            keys: Keys::new(&options.namespace),
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SslMode {
+    Disabled,
+    Preferred,
+    Required,
+    /// Includes `VERIFY_CA`, because the driver cannot verify a chain without the host name.
+    Verified,
+}
+
+impl SslMode {
+    /// Consumes `ssl-mode`, or its equivalent in Connector/J, Prisma and the Go and Node drivers.
+    fn from_url(url: &mut Url) -> Result<Option<Self>, ConnectError> {
+        let names = ["ssl-mode", "ssl_mode", "sslmode", "sslaccept", "ssl", "tls"];
+        let Some(value) = names.iter().find_map(|name| url.take_option(name)) else {
+            return Ok(None);
+        };
+        Ok(Some(match &*value.to_ascii_lowercase().replace('-', "_") {
+            "disabled" | "disable" | "false" => Self::Disabled,
+            "preferred" | "prefer" => Self::Preferred,
+            "required" | "require" | "skip_verify" | "accept_invalid_certs" => Self::Required,
+            "verify_ca" | "verify_identity" | "verify_full" | "strict" | "true" => Self::Verified,
+            _ => {
+                return Err(ConnectError::invalid(
+                    "invalid URL option `ssl-mode`: expected DISABLED, PREFERRED, REQUIRED, \
+                     VERIFY_CA or VERIFY_IDENTITY",
+                ));
+            }
+        }))
+    }
+}

@@ -1,0 +1,207 @@
+//! One session on a writable server.
+
+use std::io;
+use std::net::IpAddr;
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use mysql_async::prelude::{FromRow, Queryable};
+use mysql_async::{Conn, Error, OptsBuilder, Row};
+use tokio::time::timeout;
+
+use super::config::Config;
+use super::error::{self, classify, server_code};
+use super::schema;
+
+use crate::protocol::{BackendError, Result};
+use crate::url::HostPort;
+
+/// The server closes a session that is idle for this long. A running client polls more often.
+const IDLE_TIMEOUT_SECONDS: usize = 60;
+
+/// The protocol's limit. Replies are accepted up to this size.
+const MAX_PACKET_BYTES: usize = 1 << 30;
+
+/// A large statement gets extra time, for an upload at this rate.
+const UPLOAD_BYTES_PER_SECOND: f64 = 1e6;
+
+const MAX_DEADLOCK_RETRIES: usize = 5;
+
+/// Why a host cannot be used.
+pub enum OpenError {
+    ReadOnly,
+    Failed(BackendError),
+}
+
+impl From<BackendError> for OpenError {
+    fn from(error: BackendError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Must be dropped after a transient error.
+pub struct Connection {
+    conn: Conn,
+    response_timeout: Duration,
+    max_statement_bytes: usize,
+}
+
+impl Connection {
+    pub async fn open(config: &Config, host: &HostPort, ip: IpAddr) -> Result<Self, OpenError> {
+        let conn = timeout(
+            config.policy.connect_timeout,
+            authenticate(config, host, ip),
+        )
+        .await
+        .map_err(|_| BackendError::transient("connection timed out"))??;
+        let mut connection = Self {
+            conn,
+            response_timeout: config.policy.response_timeout,
+            max_statement_bytes: MAX_PACKET_BYTES,
+        };
+        connection.configure().await?;
+        connection
+            .replace_previous_session(&config.client_id)
+            .await?;
+        schema::prepare(&mut connection).await?;
+        Ok(connection)
+    }
+
+    /// Overrides every server default that affects the procedures, and checks the server's role.
+    async fn configure(&mut self) -> Result<(), OpenError> {
+        // Ends a blocked statement even if its client never returns.
+        let lock_wait = self.response_timeout.as_secs() + 1;
+        let sql = format!(
+            "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION',
+                autocommit = 1, completion_type = 0, sql_safe_updates = 0, sql_big_selects = 1,
+                sql_select_limit = 18446744073709551615, wait_timeout = {IDLE_TIMEOUT_SECONDS},
+                innodb_lock_wait_timeout = {lock_wait}, lock_wait_timeout = {lock_wait};
+            SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE"
+        );
+        self.query::<Row>(&sql).await?;
+        let sql = "SELECT CAST(@@read_only AS BINARY) IN ('0', 'OFF') AND NOT @@innodb_read_only,
+            @@max_allowed_packet, @@version";
+        let Some((true, max_packet, version)) =
+            self.query::<(bool, usize, String)>(sql).await?.pop()
+        else {
+            return Err(OpenError::ReadOnly);
+        };
+        // The packet also holds a command byte.
+        self.max_statement_bytes = max_packet.saturating_sub(2);
+        Ok(schema::require_supported_server(&version)?)
+    }
+
+    /// Terminates this client's previous session and waits until it has ended.
+    ///
+    /// The server does not notice that a blocked session's socket was closed. Each session holds a
+    /// named lock, by which its successor finds it. Session IDs are reused after a restart, so
+    /// remembering the ID would not be safe.
+    async fn replace_previous_session(&mut self, client_id: &str) -> Result<()> {
+        // The full ID could exceed the 64-character limit. Its suffix is random and hexadecimal.
+        let suffix = client_id.rsplit('-').next().unwrap_or_default();
+        let name = format!("'lockwright:{suffix}'");
+        let claim = |seconds| format!("SELECT GET_LOCK({name}, {seconds}) IS TRUE");
+        if self.query::<bool>(&claim(0)).await? == [true] {
+            return Ok(());
+        }
+        let kill =
+            format!("SET @previous = COALESCE(IS_USED_LOCK({name}), 0); KILL CONNECTION @previous");
+        // The server refuses if that session has just ended, or is running another user's trigger.
+        if let Err(error) = self.execute(&kill).await
+            && server_code(&error).is_none()
+        {
+            return Err(classify(error));
+        }
+        if self.query::<bool>(&claim(1)).await? == [true] {
+            return Ok(());
+        }
+        Err(BackendError::transient(
+            "the server is still executing an earlier request",
+        ))
+    }
+
+    /// Runs one or more statements and returns all their rows.
+    pub async fn query<T: FromRow>(&mut self, sql: &str) -> Result<Vec<T>> {
+        // The server would close the connection, which looks like a transient error.
+        if sql.len() > self.max_statement_bytes {
+            return Err(BackendError::Permanent(format!(
+                "the request has {} bytes once encoded, and the server accepts {} \
+                 (use a smaller value or raise max_allowed_packet)",
+                sql.len(),
+                self.max_statement_bytes
+            )));
+        }
+        let mut retries = 0..MAX_DEADLOCK_RETRIES;
+        loop {
+            match self.execute(sql).await {
+                Err(error)
+                    if server_code(&error) == Some(error::DEADLOCK) && retries.next().is_some() => {
+                }
+                result => return decode_rows(result.map_err(classify)?),
+            }
+        }
+    }
+
+    /// Runs a statement once. Each row restarts the timeout.
+    pub async fn execute(&mut self, sql: &str) -> Result<Vec<Row>, Error> {
+        let upload = Duration::from_secs_f64(sql.len() as f64 / UPLOAD_BYTES_PER_SECOND);
+        let limit = self.response_timeout + upload;
+        let mut result = within(limit, self.conn.query_iter(sql)).await?;
+        let mut rows = Vec::new();
+        loop {
+            match within(limit, result.next()).await? {
+                Some(row) => rows.push(row),
+                None if result.is_empty() => break,
+                None => {}
+            }
+        }
+        within(limit, result.drop_result()).await?;
+        Ok(rows)
+    }
+}
+
+pub fn decode_rows<T: FromRow>(rows: impl IntoIterator<Item = Row>) -> Result<Vec<T>> {
+    let decoded: Result<_, _> = rows.into_iter().map(T::from_row_opt).collect();
+    decoded.map_err(|_| {
+        BackendError::permanent(
+            "unexpected row (check that no other program writes to the lockwright_* tables)",
+        )
+    })
+}
+
+async fn within<T>(
+    limit: Duration,
+    step: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    timeout(limit, step)
+        .await
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "request timed out"))?
+}
+
+async fn authenticate(config: &Config, host: &HostPort, ip: IpAddr) -> Result<Conn> {
+    let options = OptsBuilder::default()
+        .ip_or_hostname(&host.host)
+        .resolved_ips(Some([ip]))
+        .tcp_port(host.port)
+        // Otherwise the driver switches to a local Unix socket that the server names.
+        .prefer_socket(false)
+        .user(Some(&config.user))
+        .pass(config.password.as_ref().map(|password| password()))
+        .db_name(Some(&config.database))
+        .max_allowed_packet(Some(MAX_PACKET_BYTES))
+        .wait_timeout(Some(IDLE_TIMEOUT_SECONDS));
+    let connect = async {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &config.tls {
+            return tls.connect(options).await;
+        }
+        Conn::new(options).await
+    };
+    // The driver panics if the server selects a plugin that it was built without, such as ed25519.
+    AssertUnwindSafe(connect)
+        .catch_unwind()
+        .await
+        .map_err(|_| error::unsupported_authentication("the account's plugin is not supported"))?
+        .map_err(classify)
+}

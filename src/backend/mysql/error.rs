@@ -1,0 +1,97 @@
+//! Classifies driver errors as transient or permanent.
+
+use mysql_async::{DriverError, Error, IoError, ServerError};
+
+use crate::protocol::BackendError;
+
+pub const TABLE_EXISTS: u16 = 1050;
+pub const DEADLOCK: u16 = 1213;
+pub const PROCEDURE_EXISTS: u16 = 1304;
+
+/// The errors that are worth a retry on a new connection, besides SQLSTATE classes 08 (connection),
+/// 40 (rollback) and 70 (interrupted).
+const TRANSIENT_CODES: &[u16] = &[
+    1040, // too many connections
+    1041, // out of memory
+    1053, // shutdown in progress
+    1135, // cannot create a thread
+    1146, // no such table: reconnecting installs it
+    1180, // error during commit
+    1203, // too many connections for this user
+    1205, // lock wait timeout
+    1226, // a per-user resource limit
+    1290, // read-only
+    1305, // no such procedure: reconnecting installs it
+    1412, // table definition changed
+    1637, // too many transactions
+    1836, // read-only mode
+    3024, // statement timeout
+    3032, // offline mode
+    3100, // a replication hook failed
+    3169, // session killed
+    4031, // disconnected for inactivity
+];
+
+pub fn server_code(error: &Error) -> Option<u16> {
+    match error {
+        Error::Server(error) => Some(error.code),
+        _ => None,
+    }
+}
+
+pub fn classify(error: Error) -> BackendError {
+    let message = match &error {
+        Error::Server(error) => return classify_server_error(error),
+        Error::Driver(DriverError::NoClientSslFlagFromServer) => {
+            "the server does not offer TLS".to_owned()
+        }
+        Error::Driver(error) => error.to_string(),
+        Error::Io(IoError::Io(error)) => error.to_string(),
+        error => error.to_string(),
+    };
+    match error {
+        #[cfg(feature = "tls")]
+        error if super::tls::is_tls_error(&error) => BackendError::Permanent(format!(
+            "TLS handshake failed: {message} (check the URL options ssl-mode, ca, tls_name, cert and key)"
+        )),
+        Error::Driver(DriverError::CleartextPluginDisabled) => BackendError::permanent(
+            "the server requests the password in clear text (set ssl-mode=VERIFY_IDENTITY)",
+        ),
+        Error::Driver(
+            DriverError::UnknownAuthPlugin { .. } | DriverError::MysqlOldPasswordDisabled,
+        ) => unsupported_authentication(&message),
+        _ => BackendError::Transient(message),
+    }
+}
+
+pub fn unsupported_authentication(reason: &str) -> BackendError {
+    BackendError::Permanent(format!(
+        "cannot authenticate: {reason} (use caching_sha2_password or mysql_native_password)"
+    ))
+}
+
+fn classify_server_error(
+    ServerError {
+        code,
+        message,
+        state,
+    }: &ServerError,
+) -> BackendError {
+    let remedy = match code {
+        1045 | 1698 => " (check the user, the password and whether the account requires TLS)",
+        1044 | 1142 | 1143 | 1370 => {
+            " (grant SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database)"
+        }
+        1049 => " (create the database)",
+        1153 => " (raise max_allowed_packet)",
+        1665 => " (set binlog_format to ROW or MIXED)",
+        3159 => " (enable lockwright's `tls` feature and set ssl-mode)",
+        _ if TRANSIENT_CODES.contains(code)
+            || matches!(state.get(..2), Some("08" | "40" | "70")) =>
+        {
+            return BackendError::transient(message);
+        }
+        _ => "",
+    };
+    BackendError::Permanent(format!("{message}{remedy}"))
+}

@@ -1,0 +1,73 @@
+//! Lists holders and waiters, for several patterns in one query.
+
+use super::connection::Connection;
+use super::jobs::Inspection;
+use super::keys::{Keys, literal};
+use crate::protocol::{LockInfo, Result, codec, matches_pattern};
+
+const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
+
+/// Replies to every inspection, and returns the query's error, if any.
+pub async fn run(
+    connection: &mut Connection,
+    keys: &Keys,
+    inspections: Vec<Inspection>,
+) -> Result<()> {
+    let conditions: Vec<_> = inspections
+        .iter()
+        .map(|inspection| key_condition(&keys.qualify(&inspection.pattern)))
+        .collect();
+    let result = read_locks(connection, keys, &conditions.join(" OR ")).await;
+    for Inspection { pattern, reply } in inspections {
+        let _ = reply.send(match &result {
+            Ok(locks) => Ok(locks
+                .iter()
+                .filter(|lock| matches_pattern(&pattern, &lock.name))
+                .cloned()
+                .collect()),
+            Err(error) => Err(error.clone()),
+        });
+    }
+    result.map(drop)
+}
+
+/// Returns an index range that contains every key that matches `pattern`.
+fn key_condition(pattern: &str) -> String {
+    match pattern.split_once('*') {
+        None => format!("lock_name = {}", literal(pattern)),
+        Some((prefix, _)) => {
+            // The byte 0xff does not occur in UTF-8.
+            let end = [prefix.as_bytes(), &[0xff]].concat();
+            format!("lock_name BETWEEN {} AND {}", literal(prefix), literal(end))
+        }
+    }
+}
+
+async fn read_locks(
+    connection: &mut Connection,
+    keys: &Keys,
+    condition: &str,
+) -> Result<Vec<LockInfo>> {
+    let sql = format!(
+        "SELECT lock_name, acquired_at, CONCAT_WS(' ', 'holds', ticket, permits, permit_limit,
+            acquired_at DIV 1000, (expires_at - {NOW}) DIV 1000, owner)
+        FROM lockwright_holds WHERE ({condition}) AND expires_at > {NOW}
+        UNION ALL
+        SELECT lock_name, queue_order, CONCAT_WS(' ', 'waits', ticket, permits, permit_limit, owner)
+        FROM lockwright_waiters WHERE {condition}"
+    );
+    let mut rows: Vec<(String, i64, String)> = connection.query(&sql).await?;
+    // Sorted here, because a large owner can exceed the server's sort buffer.
+    rows.sort_unstable();
+
+    let mut lines = Vec::new();
+    let mut current_key = String::new();
+    for (key, _, line) in rows {
+        if key != current_key {
+            lines.push(format!("lock {key}"));
+            current_key = key;
+        }
+        lines.push(line);
+    }
+    Ok(codec::decode_locks(&lines, |key| keys.lock_name(key).map(str::to_owned)).collect())
+}

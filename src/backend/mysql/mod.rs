@@ -1,0 +1,168 @@
+//! MySQL and MariaDB: tickets are rows, and the locking rules are stored procedures.
+//!
+//! The server has neither notifications nor pipelining. One [`worker`] per client therefore owns
+//! the connection, sends concurrent requests as a [`batch`] with one commit, and runs one [`poll`]
+//! for the events of all its tickets.
+//!
+//! * A transaction starts and ends within one statement, so a paused client holds no row lock.
+//! * A client has one session at a time. An abandoned request cannot overtake a later one, and
+//!   sessions do not accumulate while the server stalls.
+//! * A hold is tied to its lease and not to the session, so it survives a reconnect.
+//!
+//! Start with `sql/mysql/README.md`, then `worker.rs`.
+
+mod batch;
+mod config;
+mod connection;
+mod diagnose;
+mod error;
+mod inspect;
+mod jobs;
+mod keys;
+mod poll;
+mod schema;
+mod supervisor;
+mod tickets;
+#[cfg(feature = "tls")]
+mod tls;
+mod worker;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use mysql_async::prelude::FromRow;
+use tokio::sync::mpsc::unbounded_channel;
+
+use self::config::Config;
+use self::connection::decode_rows;
+use self::jobs::{Call, Inspection, Job};
+use self::keys::{Keys, literal};
+use self::supervisor::Handle;
+use super::options::BackendOptions;
+use crate::error::ConnectError;
+use crate::protocol::{
+    Backend, BackendHandle, Capabilities, Check, Feature, FencedWrite, LockInfo, Operation, Reply,
+    Request, Result,
+};
+use crate::url::Url;
+
+const CAPABILITIES: Capabilities = Capabilities {
+    name: "MySQL",
+    features: &[
+        Feature::Semaphores,
+        Feature::CountingSemaphores,
+        Feature::FencedValues,
+        Feature::KeptHolds,
+        Feature::RemoteReentry,
+        Feature::PerLockLeases,
+        Feature::Transfer,
+        Feature::Resize,
+        Feature::FencedDelete,
+        Feature::ContentionEvents,
+    ],
+    // The worker batches requests of every kind.
+    renewal_batch_size: 1,
+};
+
+/// Opens the backend, which connects in the background.
+pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
+    let config = Config::from_url(url, options)?;
+    // A misspelled TLS option must not let the password go to an unverified server.
+    url.reject_unused_options()?;
+    let (sender, events) = unbounded_channel();
+    let backend = Arc::new(MySqlBackend {
+        keys: config.keys.clone(),
+        worker: Handle::spawn(config, sender),
+    });
+    Ok(BackendHandle { backend, events })
+}
+
+struct MySqlBackend {
+    worker: Handle,
+    keys: Keys,
+}
+
+impl MySqlBackend {
+    async fn query<T: FromRow>(&self, sql: String) -> Result<Vec<T>> {
+        decode_rows(
+            self.worker
+                .submit(|reply| Job::Query { sql, reply })
+                .await?,
+        )
+    }
+
+    async fn update_fenced(
+        &self,
+        name: &str,
+        token: i64,
+        value: Option<&str>,
+    ) -> Result<FencedWrite> {
+        let name = literal(self.keys.qualify(name));
+        let value = value.map_or("NULL".to_owned(), literal);
+        let sql = format!("CALL lockwright_write_fenced_v1({name}, {token}, {value})");
+        if self.query::<bool>(sql).await? == [true] {
+            Ok(FencedWrite::Written)
+        } else {
+            Ok(FencedWrite::Stale)
+        }
+    }
+}
+
+#[async_trait]
+impl Backend for MySqlBackend {
+    fn capabilities(&self) -> Capabilities {
+        CAPABILITIES
+    }
+
+    fn is_connected(&self) -> bool {
+        self.worker.is_connected()
+    }
+
+    async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        let request = request.clone();
+        self.worker
+            .submit(|reply| {
+                Job::Call(Call {
+                    operation,
+                    request,
+                    reply,
+                })
+            })
+            .await
+    }
+
+    async fn try_acquire_all(&self, requests: &[Request]) -> Result<Reply> {
+        if !batch::can_hold(requests) {
+            return Ok(Reply::Busy);
+        }
+        let requests = requests.to_vec();
+        self.worker
+            .submit(|reply| Job::AcquireAll { requests, reply })
+            .await
+    }
+
+    async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
+        let pattern = pattern.to_owned();
+        self.worker
+            .submit(|reply| Job::Inspect(Inspection { pattern, reply }))
+            .await
+    }
+
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        diagnose::run(self).await
+    }
+
+    async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {
+        self.update_fenced(name, token, Some(value)).await
+    }
+
+    async fn delete_fenced(&self, name: &str, token: i64) -> Result<FencedWrite> {
+        self.update_fenced(name, token, None).await
+    }
+
+    async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
+        let name = literal(self.keys.qualify(name));
+        let sql = format!("CALL lockwright_read_fenced_v1({name})");
+        Ok(self.query(sql).await?.pop())
+    }
+}

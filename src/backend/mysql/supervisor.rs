@@ -1,0 +1,161 @@
+//! The background task that finds the primary, and reconnects whenever a session fails.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::config::Config;
+use super::connection::{Connection, OpenError};
+use super::jobs::{Job, JobQueue, Responder};
+use super::worker::Worker;
+use crate::backend::net;
+use crate::protocol::{BackendError, Event, Result};
+use crate::url::HostPort;
+
+/// How long a request waits for a connection attempt in progress.
+const CONNECTION_WAIT: Duration = Duration::from_millis(500);
+
+/// Submits jobs to the task, and aborts it on drop.
+pub struct Handle {
+    jobs: UnboundedSender<Job>,
+    /// The hosts, for error messages.
+    address: String,
+    is_connected: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl Handle {
+    pub fn spawn(config: Config, events: UnboundedSender<Event>) -> Self {
+        let (jobs, incoming) = unbounded_channel();
+        let hosts: Vec<_> = config.hosts.iter().map(ToString::to_string).collect();
+        let supervisor = Supervisor {
+            config,
+            events,
+            jobs: JobQueue::new(incoming),
+            is_connected: Arc::default(),
+            last_error: BackendError::transient("not connected yet"),
+        };
+        Self {
+            jobs,
+            address: hosts.join(","),
+            is_connected: supervisor.is_connected.clone(),
+            task: tokio::spawn(supervisor.run()),
+        }
+    }
+
+    pub async fn submit<T>(&self, job: impl FnOnce(Responder<T>) -> Job) -> Result<T> {
+        let (responder, reply) = oneshot::channel();
+        let _ = self.jobs.send(job(responder));
+        reply
+            .await
+            .unwrap_or_else(|_| Err(BackendError::transient("connection lost")))
+            .map_err(|error| error.at(&self.address))
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.is_connected.load(Relaxed)
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Supervisor {
+    config: Config,
+    events: UnboundedSender<Event>,
+    jobs: JobQueue,
+    is_connected: Arc<AtomicBool>,
+    last_error: BackendError,
+}
+
+impl Supervisor {
+    async fn run(mut self) {
+        let mut backoff = self.config.policy.backoff();
+        let mut has_connected = false;
+        loop {
+            self.last_error = match self.connect().await {
+                Ok(connection) => {
+                    has_connected = true;
+                    let started = Instant::now();
+                    let error = self.serve(connection).await;
+                    if started.elapsed() > self.config.policy.response_timeout {
+                        backoff.reset();
+                    }
+                    error
+                }
+                // The configuration has worked before, so assume a password rotation or a failover.
+                Err(BackendError::Permanent(message)) if has_connected => {
+                    BackendError::Transient(message)
+                }
+                Err(error) => error,
+            };
+            self.jobs.fail_all(&self.last_error);
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn connect(&mut self) -> Result<Connection> {
+        let mut attempt = pin!(find_primary(&mut self.config));
+        loop {
+            match timeout(CONNECTION_WAIT, &mut attempt).await {
+                Ok(result) => return result,
+                Err(_) => self.jobs.fail_all(&self.last_error),
+            }
+        }
+    }
+
+    async fn serve(&mut self, connection: Connection) -> BackendError {
+        self.is_connected.store(true, Relaxed);
+        let _ = self.events.send(Event::Reconnected);
+        let worker = Worker::new(connection, &self.config, &self.events);
+        let Err(error) = worker.run(&mut self.jobs).await;
+        self.is_connected.store(false, Relaxed);
+        let _ = self.events.send(Event::Disconnected);
+        error
+    }
+}
+
+/// Tries each address once. The hosts rotate, so one whose session has failed is tried last.
+///
+/// Addresses are not raced: the server blocks a client host that abandons too many handshakes.
+async fn find_primary(config: &mut Config) -> Result<Connection> {
+    let mut failures = Vec::new();
+    for host in config.hosts.clone() {
+        config.hosts.rotate_left(1);
+        let addresses = resolve(config, &host).await.unwrap_or_else(|error| {
+            failures.push(error);
+            Vec::new()
+        });
+        for address in addresses {
+            match Connection::open(config, &host, address.ip()).await {
+                Ok(connection) => return Ok(connection),
+                Err(OpenError::ReadOnly) => {}
+                Err(OpenError::Failed(error)) => failures.push(error),
+            }
+        }
+    }
+    // A refusal is more informative than another host's outage.
+    let failure = failures
+        .into_iter()
+        .max_by_key(|error| matches!(error, BackendError::Permanent(_)));
+    Err(failure.unwrap_or_else(|| {
+        BackendError::permanent("the server is read-only (add the primary to the URL's hosts)")
+    }))
+}
+
+async fn resolve(config: &Config, host: &HostPort) -> Result<Vec<SocketAddr>> {
+    timeout(config.policy.connect_timeout, net::resolve_all(host))
+        .await
+        .map_err(|_| BackendError::transient("host name lookup timed out"))?
+        .map_err(|error| BackendError::Transient(error.to_string()))
+}

@@ -1,0 +1,105 @@
+//! Maps `ssl-mode` and the common TLS options to the driver, which configures rustls itself.
+
+use std::path::PathBuf;
+
+use mysql_async::{ClientIdentity, Conn, DriverError, Error, IoError, OptsBuilder, SslOpts};
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::{self, RootCertStore};
+
+use super::config::SslMode;
+use crate::error::ConnectError;
+use crate::tls::TlsOptions;
+use crate::url::Url;
+
+pub struct Tls {
+    options: TlsOptions,
+    mode: SslMode,
+}
+
+impl Tls {
+    /// Consumes the URL's TLS options. Any of them makes TLS mandatory.
+    pub fn from_url(url: &mut Url, mode: Option<SslMode>) -> Result<Option<Self>, ConnectError> {
+        let has_options = url.has_tls_options();
+        let options = TlsOptions::from_url(url)?;
+        let names_server = options.ca_path.is_some() || options.server_name.is_some();
+        let contradiction = || {
+            ConnectError::invalid(
+                "`ssl-mode` contradicts the URL's other TLS options (remove one of them)",
+            )
+        };
+        let mode = match mode {
+            Some(SslMode::Disabled) if has_options => return Err(contradiction()),
+            Some(SslMode::Verified) if options.skips_verification => return Err(contradiction()),
+            Some(SslMode::Disabled) => return Ok(None),
+            None | Some(SslMode::Preferred) if !has_options => SslMode::Preferred,
+            Some(SslMode::Required) if !names_server => SslMode::Required,
+            _ if options.skips_verification => SslMode::Required,
+            _ => SslMode::Verified,
+        };
+        Ok(Some(Self { options, mode }))
+    }
+
+    pub async fn connect(&self, plain: OptsBuilder) -> Result<Conn, Error> {
+        // The driver uses the default provider, and panics if two are linked and none is installed.
+        if CryptoProvider::get_default().is_none() {
+            #[allow(deprecated, reason = "ring needs only a C compiler to build")]
+            let _ = ring::default_provider().install_default();
+        }
+        let encrypted = plain
+            .clone()
+            .ssl_opts(self.driver_options())
+            // IAM and LDAP authentication send the password itself.
+            .enable_cleartext_plugin(self.mode == SslMode::Verified);
+        match Conn::new(encrypted).await {
+            Err(error) if self.mode == SslMode::Preferred && is_tls_error(&error) => {
+                Conn::new(plain).await
+            }
+            result => result,
+        }
+    }
+
+    /// The driver reads the files for each connection, which picks up rotated certificates.
+    fn driver_options(&self) -> SslOpts {
+        let TlsOptions {
+            ca_path,
+            cert_path,
+            key_path,
+            server_name,
+            ..
+        } = &self.options;
+        let file = |path: &String| PathBuf::from(path).into();
+        let identity = cert_path.as_ref().zip(key_path.as_ref());
+        let options = SslOpts::default()
+            .with_client_identity(
+                identity.map(|(cert, key)| ClientIdentity::new(file(cert), file(key))),
+            )
+            .with_danger_tls_hostname_override(server_name.clone());
+        if self.mode != SslMode::Verified {
+            return options.with_danger_accept_invalid_certs(true);
+        }
+        let roots = match ca_path {
+            Some(path) => vec![file(path)],
+            None => rustls_native_certs::load_native_certs()
+                .certs
+                .into_iter()
+                // The driver fails on any certificate that it cannot parse.
+                .filter(|root| RootCertStore::empty().add(root.clone()).is_ok())
+                .map(|root| root.to_vec().into())
+                .collect(),
+        };
+        options
+            .with_disable_built_in_roots(true)
+            .with_root_certs(roots)
+    }
+}
+
+/// Returns whether TLS is unavailable or either side rejected the handshake.
+pub fn is_tls_error(error: &Error) -> bool {
+    match error {
+        Error::Driver(DriverError::NoClientSslFlagFromServer) | Error::Io(IoError::Tls(_)) => true,
+        Error::Io(IoError::Io(error)) => error
+            .get_ref()
+            .is_some_and(|cause| cause.is::<rustls::Error>()),
+        _ => false,
+    }
+}

@@ -1,0 +1,288 @@
+//! The loop that shares one session between requests, polls, heartbeats and sweeps.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use mysql_async::Row;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout_at};
+
+use super::batch::{self, Command};
+use super::config::Config;
+use super::connection::Connection;
+use super::inspect;
+use super::jobs::{Call, Inspection, Job, JobQueue, Responder};
+use super::poll::Poller;
+use super::tickets::Tickets;
+use crate::protocol::{BackendError, Event, Operation, Reply, Request, Result, codec};
+
+const HEARTBEATS_PER_TIMEOUT: u32 = 3;
+
+/// How long unused rows and unacknowledged events are kept. It exceeds the session's idle timeout,
+/// so a client that was paused for long enough to miss an event has to reconnect.
+const RETENTION: Duration = Duration::from_secs(90);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_SWEPT_ROWS: usize = 200;
+
+const MAX_INSPECTIONS: usize = 256;
+/// Each lock with a waiting owner is inspected periodically. A client with waiters spaces its
+/// inspections by this much, so that they share a query.
+const INSPECTION_SPACING: Duration = Duration::from_millis(10);
+
+pub struct Worker<'a> {
+    connection: Connection,
+    config: &'a Config,
+    events: &'a UnboundedSender<Event>,
+    tickets: Tickets,
+    poller: Poller,
+    inspections: Vec<Inspection>,
+    next_inspection: Instant,
+    next_heartbeat: Instant,
+    next_sweep: Instant,
+}
+
+impl<'a> Worker<'a> {
+    pub fn new(
+        connection: Connection,
+        config: &'a Config,
+        events: &'a UnboundedSender<Event>,
+    ) -> Self {
+        let now = Instant::now();
+        Self {
+            connection,
+            config,
+            events,
+            tickets: Tickets::default(),
+            poller: Poller::new(),
+            inspections: Vec::new(),
+            next_inspection: now,
+            next_heartbeat: now,
+            next_sweep: now,
+        }
+    }
+
+    /// Runs until the session becomes unusable.
+    pub async fn run(mut self, jobs: &mut JobQueue) -> Result<Infallible> {
+        loop {
+            if self.next_sweep <= Instant::now() {
+                self.sweep().await?;
+            }
+            self.run_jobs(jobs).await?;
+            if self.next_poll() <= Instant::now() {
+                let rows = self
+                    .connection
+                    .query(&self.poller.statement(self.config))
+                    .await?;
+                self.deliver_events(rows)?;
+            }
+            if !self.inspections.is_empty() && self.next_inspection <= Instant::now() {
+                self.inspect().await?;
+            }
+            let _ = timeout_at(self.next_wakeup(), jobs.ready()).await;
+            // Lets the other tasks that were just woken add their requests to the next batch.
+            yield_now().await;
+        }
+    }
+
+    fn next_poll(&self) -> Instant {
+        self.poller.next_poll(!self.tickets.is_empty())
+    }
+
+    fn next_wakeup(&self) -> Instant {
+        let heartbeat = self.tickets.has_waiters().then_some(self.next_heartbeat);
+        let inspection = (!self.inspections.is_empty()).then_some(self.next_inspection);
+        [heartbeat, inspection, Some(self.next_sweep)]
+            .into_iter()
+            .flatten()
+            .fold(self.next_poll(), Instant::min)
+    }
+
+    /// Executes up to one batch of lock operations, and the job that ends the batch.
+    async fn run_jobs(&mut self, jobs: &mut JobQueue) -> Result<()> {
+        let mut calls = Vec::new();
+        let mut owner_bytes = 0;
+        while calls.len() < batch::MAX_REQUESTS
+            && owner_bytes < batch::MAX_OWNER_BYTES
+            && let Some(job) = jobs.pop()
+        {
+            match job {
+                Job::Call(call) => match self.tickets.cached_reply(call.operation, &call.request) {
+                    Some(reply) => drop(call.reply.send(Ok(reply))),
+                    None => {
+                        owner_bytes += call.request.owner_or_ticket().len();
+                        calls.push(call);
+                    }
+                },
+                Job::Inspect(inspection) => self.inspections.push(inspection),
+                Job::AcquireAll { requests, reply } => {
+                    self.run_batch(calls).await?;
+                    return respond(reply, self.acquire_all(&requests).await);
+                }
+                Job::Query { sql, reply } => {
+                    self.run_batch(calls).await?;
+                    return respond(reply, self.connection.query(&sql).await);
+                }
+            }
+        }
+        self.run_batch(calls).await
+    }
+
+    /// Executes the calls, along with any writes that the session itself needs.
+    async fn run_batch(&mut self, calls: Vec<Call>) -> Result<()> {
+        let sent_at = Instant::now();
+        let needs_heartbeat = self.tickets.has_waiters() && self.next_heartbeat <= sent_at;
+        if calls.is_empty() && !needs_heartbeat && !self.poller.needs_batch() {
+            return Ok(());
+        }
+        let acquires = calls
+            .iter()
+            .filter(|call| call.operation == Operation::Acquire);
+        let waiter_timeout = self
+            .tickets
+            .waiter_timeout(acquires.map(|call| call.request.lease));
+        let mut commands: Vec<_> = calls
+            .iter()
+            .map(|call| self.command(call.operation.wire_name(), &call.request))
+            .collect();
+        commands.extend(self.poller.take_commands());
+
+        let heartbeat_due = sent_at + waiter_timeout / HEARTBEATS_PER_TIMEOUT;
+        if needs_heartbeat {
+            commands.push(Command::heartbeat());
+            self.next_heartbeat = heartbeat_due;
+        }
+        // A request that queues also sets the timeout, possibly to a shorter one.
+        self.next_heartbeat = self.next_heartbeat.min(heartbeat_due);
+
+        let client_id = &self.config.client_id;
+        // The batch may hand a lock off to one of the client's own waiters.
+        let may_hand_off = |call: &Call| self.tickets.waits_for(&call.request.lock);
+        let poll = (self.next_poll() <= sent_at || calls.iter().any(may_hand_off))
+            .then(|| self.poller.statement(self.config));
+        match batch::execute(
+            &mut self.connection,
+            client_id,
+            waiter_timeout,
+            &commands,
+            poll,
+        )
+        .await
+        {
+            Ok(outcome) => {
+                for (call, reply) in calls.into_iter().zip(outcome.replies) {
+                    self.complete(call, &reply);
+                }
+                outcome
+                    .poll_rows
+                    .map_or(Ok(()), |rows| self.deliver_events(rows))
+            }
+            Err(error) if calls.is_empty() => Err(error),
+            Err(error) => {
+                for call in calls {
+                    self.tickets.invalidate_waiter(&call.request.ticket);
+                    let _ = call.reply.send(Err(error.clone()));
+                }
+                fail_if_transient(&error)
+            }
+        }
+    }
+
+    fn complete(&mut self, call: Call, text: &str) {
+        let Call {
+            operation,
+            request,
+            reply: responder,
+        } = call;
+        let result = codec::decode_reply(text, request.lease);
+        if let Ok(reply) = result {
+            let may_lead_to_handoff = match reply {
+                Reply::Queued { .. } => !self.tickets.is_waiting(&request.ticket),
+                Reply::Released => self.tickets.waits_for(&request.lock),
+                _ => false,
+            };
+            if may_lead_to_handoff {
+                self.poller.watch(&request.lock);
+            }
+            self.tickets.record(operation, &request, reply);
+        }
+        let _ = responder.send(result);
+    }
+
+    async fn acquire_all(&mut self, requests: &[Request]) -> Result<Reply> {
+        let commands: Vec<_> = requests
+            .iter()
+            .map(|request| self.command("all", request))
+            .collect();
+        let client_id = &self.config.client_id;
+        let outcome = batch::execute(
+            &mut self.connection,
+            client_id,
+            Duration::ZERO,
+            &commands,
+            None,
+        )
+        .await?;
+        let reply = codec::decode_reply(&outcome.replies[0], requests[0].lease)?;
+        for request in requests {
+            self.tickets.record(Operation::TryAcquire, request, reply);
+        }
+        Ok(reply)
+    }
+
+    fn command(&self, operation: &str, request: &Request) -> Command {
+        Command::new(operation, self.config.keys.qualify(&request.lock), request)
+    }
+
+    fn deliver_events(&mut self, poll_rows: Vec<Row>) -> Result<()> {
+        for event in self.poller.on_rows(poll_rows, self.config)? {
+            if let Event::Recheck { ticket, .. } = &event {
+                self.tickets.invalidate_waiter(ticket);
+            }
+            let _ = self.events.send(event);
+        }
+        Ok(())
+    }
+
+    async fn inspect(&mut self) -> Result<()> {
+        let count = self.inspections.len().min(MAX_INSPECTIONS);
+        let inspections: Vec<_> = self.inspections.drain(..count).collect();
+        let result = inspect::run(&mut self.connection, &self.config.keys, inspections).await;
+        if self.tickets.has_waiters() {
+            self.next_inspection = Instant::now() + INSPECTION_SPACING;
+        }
+        result.or_else(|error| fail_if_transient(&error))
+    }
+
+    async fn sweep(&mut self) -> Result<()> {
+        let sql = format!(
+            "CALL lockwright_sweep_v1({}, {MAX_SWEPT_ROWS})",
+            RETENTION.as_micros()
+        );
+        let started = Instant::now();
+        let deleted: Option<usize> = self.connection.query(&sql).await?.pop();
+        // A backlog gets half of the session's time.
+        let pause = if deleted < Some(MAX_SWEPT_ROWS) {
+            SWEEP_INTERVAL
+        } else {
+            started.elapsed()
+        };
+        self.next_sweep = Instant::now() + pause;
+        Ok(())
+    }
+}
+
+/// Sends a job's result, and fails if it ends the session.
+fn respond<T>(responder: Responder<T>, result: Result<T>) -> Result<()> {
+    let outcome = result.as_ref().err().map_or(Ok(()), fail_if_transient);
+    let _ = responder.send(result);
+    outcome
+}
+
+/// A permanent error affects only its request. A transient one calls for a new session.
+fn fail_if_transient(error: &BackendError) -> Result<()> {
+    match error {
+        BackendError::Transient(_) => Err(error.clone()),
+        BackendError::Permanent(_) => Ok(()),
+    }
+}

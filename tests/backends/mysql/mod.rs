@@ -1,0 +1,47 @@
+//! MariaDB and MySQL. Starting a server is slow, so each submodule runs its cases on one.
+
+mod connection;
+mod polling;
+mod schema;
+#[cfg(feature = "tls")]
+mod tls;
+
+use lockwright::{Client, ConnectError};
+
+use crate::Result;
+use crate::scenarios::run_fault_scenarios;
+use crate::support::service::Service;
+use crate::support::time::with_timeout;
+
+#[test]
+fn survives_faults() -> Result {
+    run_fault_scenarios("mysql::survives_faults", Service::mysql)
+}
+
+fn url(server: &Service, credentials: &str, database: &str) -> String {
+    format!(
+        "mariadb://{credentials}@127.0.0.1:{}/{database}",
+        server.port()
+    )
+}
+
+async fn assert_refused(url: &str, expected: &str) {
+    match Client::connect(url).await.map(drop) {
+        Err(ConnectError::Refused(message)) if message.contains(expected) => {}
+        other => panic!("{url}: expected a refusal with {expected:?}, got {other:?}"),
+    }
+}
+
+/// Asserts that two clients exclude each other and hand a lock off.
+async fn assert_locks_work(url: &str) -> Result {
+    let (one, other) = (Client::connect(url).await?, Client::connect(url).await?);
+    let name = "ü'\\\0😀 ";
+    let guard = one.lock(name).await?;
+    let token = guard.token();
+    let next = tokio::spawn(other.lock(name).lock());
+    crate::clients::wait_for_waiters(&one, name, 1).await;
+    guard.unlock().await?;
+    let next = with_timeout("the handoff", next).await??;
+    assert!(next.token() > token);
+    Ok(next.unlock().await?)
+}
