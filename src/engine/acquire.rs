@@ -128,17 +128,18 @@ impl<'a> Acquire<'a> {
         entry: &Arc<LockEntry>,
         deadline: Instant,
     ) -> AcquireResult {
-        let wait = Wait {
+        let wait = &Wait {
             on_queued: self.options.on_wait.as_deref(),
             ..Wait::new(&entry.waiters, deadline)
         };
+        // The larger strategies are boxed to keep this future small.
         let acquired = match self.strategy {
             Strategy::LocalQueue => self.via_local_queue(entry, wait).await?,
             Strategy::OwnerInLocalQueue => {
                 Box::pin(self.via_owner_in_local_queue(entry, wait)).await?
             }
-            Strategy::SharedRead => self.via_shared_read(entry, wait).await?,
-            Strategy::Permit => self.via_permit(entry, wait).await?,
+            Strategy::SharedRead => Box::pin(self.via_shared_read(entry, wait)).await?,
+            Strategy::Permit => Box::pin(self.via_permit(entry, wait)).await?,
             Strategy::Dedicated => self.via_dedicated_ticket(entry, wait).await?,
         };
         if let Some(GuardPart::Direct(claim)) = &acquired {
@@ -149,13 +150,13 @@ impl<'a> Acquire<'a> {
 
     /// Sends a single attempt with a new ticket, bypassing the local queue.
     async fn try_once(&self, entry: &LockEntry) -> AcquireResult {
-        self.via_dedicated_ticket(entry, Wait::new(&entry.waiters, Instant::now()))
+        self.via_dedicated_ticket(entry, &Wait::new(&entry.waiters, Instant::now()))
             .await
     }
 
     /// Sends a single attempt that succeeds if the owner already holds the lock.
     pub(super) async fn try_reenter(&self, entry: &LockEntry) -> AcquireResult {
-        let wait = Wait {
+        let wait = &Wait {
             attempt: Operation::Reenter,
             ..Wait::new(&entry.waiters, Instant::now())
         };
@@ -163,7 +164,7 @@ impl<'a> Acquire<'a> {
     }
 
     /// Like other tasks, owners share one position in the backend's queue, so they cannot crowd it.
-    async fn via_owner_in_local_queue(&self, entry: &LockEntry, wait: Wait<'_>) -> AcquireResult {
+    async fn via_owner_in_local_queue(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
         if wait.deadline <= wait.started {
             return self.try_once(entry).await;
         }
@@ -187,13 +188,13 @@ impl<'a> Acquire<'a> {
         self.via_dedicated_ticket(entry, wait).await
     }
 
-    async fn via_dedicated_ticket(&self, entry: &LockEntry, wait: Wait<'_>) -> AcquireResult {
-        let mut hold = self.new_hold(entry);
+    async fn via_dedicated_ticket(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
+        let mut hold = Box::new(self.new_hold(entry));
         let token = Box::pin(hold.acquire(wait)).await?;
         Ok(token.map(|_| GuardPart::Direct(Claim::Dedicated(hold))))
     }
 
-    async fn via_local_queue(&self, entry: &LockEntry, wait: Wait<'_>) -> AcquireResult {
+    async fn via_local_queue(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
         let Some(mut turn) = entry.turn(self.queue_key(entry), wait.deadline).await? else {
             return Ok(None);
         };
@@ -201,10 +202,10 @@ impl<'a> Acquire<'a> {
         Ok(token.map(|_| GuardPart::Direct(Claim::Turn(turn))))
     }
 
-    async fn via_shared_read(&self, entry: &LockEntry, wait: Wait<'_>) -> AcquireResult {
+    async fn via_shared_read(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
         let Some(mut turn) = entry.turn(self.queue_key(entry), wait.deadline).await? else {
             // Another reader having the turn does not mean that the lock is busy.
-            return self.try_once(entry).await;
+            return Box::pin(self.try_once(entry)).await;
         };
         if let Some(permit) = entry.join_shared_read(self.queue_key(entry)) {
             return Ok(Some(GuardPart::from_permit(permit)));
@@ -218,10 +219,10 @@ impl<'a> Acquire<'a> {
 
     /// The local queue requests one permit at a time, which only pays off if the semaphore is full
     /// and holds are short. Otherwise, tasks send their own requests in parallel.
-    async fn via_permit(&self, entry: &LockEntry, wait: Wait<'_>) -> AcquireResult {
+    async fn via_permit(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
         let key = self.queue_key(entry);
         let queue = entry.queue(key);
-        let request_permit = async |wait: Wait<'_>| {
+        let request_permit = async |wait: &Wait<'_>| {
             let mut hold = self.new_hold(entry);
             let token = Box::pin(hold.acquire(wait)).await?;
             Ok(token.map(|_| GuardPart::from_permit(Permit::new(hold, queue.clone()))))
@@ -230,9 +231,9 @@ impl<'a> Acquire<'a> {
             return request_permit(wait).await;
         }
         if queue.is_empty() {
-            match request_permit(Wait {
+            match request_permit(&Wait {
                 deadline: wait.started,
-                ..wait
+                ..*wait
             })
             .await
             {
@@ -243,7 +244,7 @@ impl<'a> Acquire<'a> {
         }
         let Some(mut turn) = entry.turn(key, wait.deadline).await? else {
             // The local queue may still be collecting permits one by one while many are free.
-            return request_permit(Wait::new(wait.waiters, wait.deadline)).await;
+            return request_permit(&Wait::new(wait.waiters, wait.deadline)).await;
         };
         let permit = turn.acquire_permit(|| self.new_hold(entry), wait).await?;
         Ok(permit.map(GuardPart::from_permit))

@@ -10,8 +10,8 @@ use crate::error::{LockError, Lost};
 
 /// A task's right to use a hold. Dropping it hands the lock off locally or releases it.
 pub enum Claim {
-    /// A hold that no other task uses.
-    Dedicated(Hold),
+    /// A hold that no other task uses. Boxed to keep every guard small.
+    Dedicated(Box<Hold>),
     /// An exclusive hold that the next task in the local queue can inherit.
     Turn(Turn),
     /// A semaphore permit, or a read hold that several tasks share.
@@ -19,6 +19,10 @@ pub enum Claim {
 }
 
 impl Claim {
+    pub fn dedicated(hold: Hold) -> Self {
+        Self::Dedicated(Box::new(hold))
+    }
+
     pub fn hold(&self) -> &Hold {
         match self {
             Self::Dedicated(hold) => hold,
@@ -34,7 +38,7 @@ impl Claim {
     /// Leaves the hold to other tasks of this client, or returns it if it must be released.
     pub fn hand_off(self) -> Result<Option<Hold>, Lost> {
         match self {
-            Self::Dedicated(hold) => Ok(Some(hold)),
+            Self::Dedicated(hold) => Ok(Some(*hold)),
             Self::Turn(turn) => Ok(turn.hand_off()),
             // Only the last sharer would learn of the loss from the release.
             Self::Permit(permit) if !permit.hold().ticket.is_held() => Err(Lost),
@@ -45,7 +49,7 @@ impl Claim {
     /// Turns the claim into a kept hold, which the caller commits with [`Hold::disown`].
     pub async fn keep(self, duration: Duration) -> Result<Self, LockError> {
         let claim = match self {
-            Self::Permit(permit) => Self::Dedicated(match Arc::try_unwrap(permit) {
+            Self::Permit(permit) => Self::dedicated(match Arc::try_unwrap(permit) {
                 Ok(permit) => permit.into_hold(),
                 Err(shared) => {
                     shared

@@ -138,7 +138,7 @@ impl GuardPart {
                 .hold()
                 .keep_copy(kind, duration)
                 .await?
-                .map(Claim::Dedicated)),
+                .map(Claim::dedicated)),
         }
     }
 
@@ -164,7 +164,7 @@ impl GuardPart {
         if let Some(limit) = ticket.until_deadline() {
             read.limit_to(limit);
         }
-        Ok(Self::Direct(Claim::Dedicated(read)))
+        Ok(Self::Direct(Claim::dedicated(read)))
     }
 }
 

@@ -160,13 +160,13 @@ impl Turn {
     pub async fn acquire(
         &mut self,
         new_hold: impl FnOnce() -> Hold,
-        wait: Wait<'_>,
+        wait: &Wait<'_>,
     ) -> Result<Option<i64>, LockError> {
         if let Some(token) = self.try_inherit() {
             return Ok(Some(token));
         }
         if let Some(hold) = &*self.slot
-            && !hold.refill_tokens().await
+            && !Box::pin(hold.refill_tokens()).await
         {
             *self.slot = None;
         }
@@ -183,7 +183,7 @@ impl Turn {
     pub async fn acquire_permit(
         &mut self,
         new_hold: impl FnOnce() -> Hold,
-        wait: Wait<'_>,
+        wait: &Wait<'_>,
     ) -> Result<Option<Permit>, LockError> {
         let queue = self.queue().clone();
         let token = tokio::select! {

@@ -73,7 +73,7 @@ impl Acquire<'_> {
     ) -> Result<GuardPart, LockError> {
         let mut hold = self.new_hold_for(entry, None);
         hold.take_over(kept_ticket, token).await?;
-        let claim = Claim::Dedicated(hold);
+        let claim = Claim::dedicated(hold);
         entry.on_acquired(&claim);
         Ok(self.activate(entry, GuardPart::Direct(claim)))
     }
@@ -243,7 +243,7 @@ impl Acquire<'_> {
         tokio::select! {
             biased;
             result = retries => return result,
-            result = placeholder.acquire(wait) => result?.ok_or(LockError::Deadlock)?,
+            result = placeholder.acquire(&wait) => result?.ok_or(LockError::Deadlock)?,
         };
         // Every read has ended, including the owner's, so this is no longer an upgrade.
         drop(placeholder);

@@ -1,6 +1,7 @@
 //! One client's ticket registry and its access to the backend.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
@@ -54,8 +55,9 @@ pub struct Session {
     pub(super) awaited_names: AtomicUsize,
     /// The shortest lease requested so far, which paces the watchdog.
     pub(super) shortest_lease: watch::Sender<Duration>,
-    /// Every ticket that the backend may know. Ordered, to keep simulations deterministic.
-    tickets: Mutex<BTreeMap<Arc<str>, Arc<Ticket>>>,
+    /// Every ticket that the backend may know. Ordered by sequence number, to keep
+    /// simulations deterministic.
+    tickets: Mutex<BTreeMap<u64, Arc<Ticket>>>,
     early_renewals: UnboundedSender<EarlyRenewal>,
     last_sequence: AtomicU64,
     pub(super) started: Instant,
@@ -140,27 +142,39 @@ impl Session {
         owner: Option<Arc<str>>,
         lease: Duration,
     ) -> Arc<Ticket> {
-        self.shortest_lease.send_if_modified(|shortest| {
-            let is_shorter = lease < *shortest;
-            *shortest = lease.min(*shortest);
-            is_shorter
-        });
+        if lease < self.config.lease {
+            self.shortest_lease.send_if_modified(|shortest| {
+                let is_shorter = lease < *shortest;
+                *shortest = lease.min(*shortest);
+                is_shorter
+            });
+        }
         // The time and the task ID let `inspect` show which task has been waiting since when.
         let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
         self.last_sequence.fetch_max(micros, Relaxed);
         let sequence = self.last_sequence.fetch_add(1, Relaxed) + 1;
-        let client_id = &self.config.client_id;
-        let id: Arc<str> = match task::try_id() {
-            Some(task) => format!("{client_id}:{sequence}.{task}").into(),
-            None => format!("{client_id}:{sequence}").into(),
-        };
+        let id = self.ticket_id(sequence);
         let request = Request {
             owner,
-            ..Request::new(lock, id.clone(), kind, weight, lease)
+            ..Request::new(lock, id, kind, weight, lease)
         };
         let ticket = Arc::new(Ticket::new(request, sequence, self.backend.clock()));
-        self.tickets.lock_unpoisoned().insert(id, ticket.clone());
+        self.tickets
+            .lock_unpoisoned()
+            .insert(sequence, ticket.clone());
         ticket
+    }
+
+    fn ticket_id(&self, sequence: u64) -> Arc<str> {
+        let client_id = &self.config.client_id;
+        // `format!` would reallocate.
+        let mut id = String::with_capacity(client_id.len() + 32);
+        match task::try_id() {
+            Some(task) => write!(id, "{client_id}:{sequence}.{task}"),
+            None => write!(id, "{client_id}:{sequence}"),
+        }
+        .expect("writing to a string cannot fail");
+        id.into()
     }
 
     pub(super) fn schedule_early_renewal(&self, ticket: &Arc<Ticket>) {
@@ -175,12 +189,14 @@ impl Session {
     pub(super) fn unregister(&self, ticket: &Ticket) -> bool {
         self.tickets
             .lock_unpoisoned()
-            .remove(&ticket.request.ticket)
+            .remove(&ticket.sequence)
             .is_some()
     }
 
     pub(super) fn ticket(&self, id: &str) -> Option<Arc<Ticket>> {
-        self.tickets.lock_unpoisoned().get(id).cloned()
+        let sequence = id.rsplit(':').next()?.split('.').next()?.parse().ok()?;
+        let ticket = self.tickets.lock_unpoisoned().get(&sequence).cloned();
+        ticket.filter(|ticket| *ticket.request.ticket == *id)
     }
 
     pub(super) fn tickets_where(&self, predicate: impl Fn(&Ticket) -> bool) -> Vec<Arc<Ticket>> {

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::claim::Claim;
@@ -42,7 +43,7 @@ pub struct LockEntry {
     pub(super) waiters: Waiters,
     table: Arc<LockTable>,
     /// Created on demand. There is rarely more than one.
-    queues: Mutex<Vec<(QueueKey, Arc<LocalQueue>)>>,
+    queues: Mutex<SmallVec<[(QueueKey, Arc<LocalQueue>); 1]>>,
     owners: OnceLock<Box<Owners>>,
     /// The read hold that new readers join.
     shared_read: Mutex<Weak<Permit>>,
@@ -115,14 +116,23 @@ impl LockEntry {
         key: QueueKey,
         deadline: Instant,
     ) -> Result<Option<Turn>, LockError> {
+        let queue = self.queue(key);
+        if queue.is_empty()
+            && let Some(turn) = queue.join().try_turn()
+        {
+            return Ok(Some(turn));
+        }
+        // Boxed, because an uncontended acquire needs no timer.
+        Box::pin(self.wait_for_turn(queue, key, deadline)).await
+    }
+
+    async fn wait_for_turn(
+        &self,
+        mut queue: Arc<LocalQueue>,
+        key: QueueKey,
+        deadline: Instant,
+    ) -> Result<Option<Turn>, LockError> {
         loop {
-            let queue = self.queue(key);
-            // An uncontended acquire needs no timer.
-            if queue.is_empty()
-                && let Some(turn) = queue.join().try_turn()
-            {
-                return Ok(Some(turn));
-            }
             let mut turn = pin!(queue.join().turn());
             loop {
                 let next_check = deadline.min(Instant::now() + WATCHDOG_INTERVAL);
@@ -142,6 +152,7 @@ impl LockEntry {
             self.queues
                 .lock_unpoisoned()
                 .retain(|(_, current)| !Arc::ptr_eq(current, &queue));
+            queue = self.queue(key);
         }
     }
 

@@ -22,7 +22,7 @@ const OUTAGE_STALE_AFTER: Duration = Duration::from_secs(3);
 pub struct Waiters {
     queued: AtomicUsize,
     last_recheck: Mutex<Option<Recheck>>,
-    outage: Mutex<Option<Outage>>,
+    outage: Mutex<Option<Box<Outage>>>,
 }
 
 #[derive(Clone, Copy)]
@@ -88,11 +88,11 @@ impl Waiters {
         let mut outage = self.outage.lock_unpoisoned();
         let first_sent_at = outage.take().map_or(sent_at, |outage| outage.first_sent_at);
         if let Err(error @ BackendError::Transient(_)) = result {
-            *outage = Some(Outage {
+            *outage = Some(Box::new(Outage {
                 first_sent_at,
                 last_sent_at: sent_at,
                 error: error.clone(),
-            });
+            }));
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::guard::Guard;
+use super::guard::{Guard, PerName};
 use super::lock::Lock;
 use crate::engine::{Acquire, LockTable, Session};
 use crate::error::LockError;
@@ -109,7 +109,7 @@ impl Detached {
                 "invalid detached lock: expected a handle from Guard::detach".into(),
             ));
         }
-        let entries: Arc<[_]> = self
+        let entries: PerName<_> = self
             .holds
             .iter()
             .map(|hold| table.entry(hold.name.clone()))
@@ -123,7 +123,7 @@ impl Detached {
 
         // In order, so that of two competing calls one gets every name.
         let acquire = Acquire::new(&lock.options);
-        let mut parts = Vec::with_capacity(entries.len());
+        let mut parts = PerName::with_capacity(entries.len());
         let mut unresumed = Unresumed {
             session: &table.session,
             holds: &[],

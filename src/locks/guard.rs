@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use smallvec::{SmallVec, smallvec};
 
 use super::status;
 use crate::engine::{CachedRead, CallPath, GuardPart, Hold, HoldView, LockEntry, Session};
@@ -15,6 +16,9 @@ use crate::error::{LockError, LossReason, Lost};
 use crate::protocol::{Feature, Kind, MAX_LEASE, Request};
 use crate::runtime::with_timers;
 use crate::telemetry::{self, HoldSpan};
+
+/// One element per name. A single name needs no allocation.
+pub(crate) type PerName<T> = SmallVec<[T; 1]>;
 
 /// A held lock. A watchdog renews its lease until the guard is released or dropped.
 ///
@@ -24,16 +28,16 @@ use crate::telemetry::{self, HoldSpan};
 #[must_use = "the lock is released when the guard is dropped: bind it with `let _guard = ..`"]
 pub struct Guard {
     /// One per name. Never empty.
-    pub(super) parts: Vec<GuardPart>,
+    pub(super) parts: PerName<GuardPart>,
     /// The display name of a multi-lock.
     pub(super) joined_names: Option<String>,
     /// Keeps the local queues reachable by name while the lock is held.
-    entries: Arc<[Arc<LockEntry>]>,
+    entries: PerName<Arc<LockEntry>>,
     _span: HoldSpan,
 }
 
 impl Guard {
-    pub(super) fn new(parts: Vec<GuardPart>, entries: Arc<[Arc<LockEntry>]>) -> Self {
+    pub(super) fn new(parts: PerName<GuardPart>, entries: PerName<Arc<LockEntry>>) -> Self {
         let views = || parts.iter().map(GuardPart::view);
         let joined_names =
             (parts.len() > 1).then(|| views().map(HoldView::name).collect::<Vec<_>>().join(", "));
@@ -179,7 +183,7 @@ impl Guard {
             return Ok(());
         }
         let read = with_timers(pin!(part.add_read())).await?;
-        let write = std::mem::replace(&mut self.parts, vec![read]);
+        let write = std::mem::replace(&mut self.parts, smallvec![read]);
         // The two holds are known to have overlapped, so losing the write lock now is harmless.
         let _ = release(write).await;
         Ok(())
@@ -368,7 +372,19 @@ impl Guard {
 }
 
 /// Hands each part off locally or releases it, and waits for the releases.
-async fn release(parts: Vec<GuardPart>) -> Result<(), Lost> {
+async fn release(mut parts: PerName<GuardPart>) -> Result<(), Lost> {
+    // Both waits are boxed to keep the future of a local handoff small.
+    if parts.len() > 1 {
+        return Box::pin(release_several(parts)).await;
+    }
+    let mut release = match parts.remove(0).hand_off()? {
+        Some(hold) => Box::pin(hold.release()),
+        None => return Ok(()),
+    };
+    with_timers(release.as_mut()).await
+}
+
+async fn release_several(parts: PerName<GuardPart>) -> Result<(), Lost> {
     let mut outcome = Ok(());
     let mut to_release = Vec::new();
     for part in parts {
@@ -377,12 +393,7 @@ async fn release(parts: Vec<GuardPart>) -> Result<(), Lost> {
             Err(lost) => outcome = Err(lost),
         }
     }
-    if to_release.is_empty() {
-        return outcome;
-    }
-    // Boxed to keep the future of a local handoff small.
-    let mut releases = Box::pin(join_all(to_release.into_iter().map(Hold::release)));
-    with_timers(releases.as_mut())
+    with_timers(pin!(join_all(to_release.into_iter().map(Hold::release))))
         .await
         .into_iter()
         .fold(outcome, Result::and)

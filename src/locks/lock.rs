@@ -5,12 +5,14 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use smallvec::smallvec;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout};
 
-use super::guard::Guard;
+use super::guard::{Guard, PerName};
 use super::validate;
-use crate::engine::{self, Acquire, LockEntry, LockOptions, Session};
+use crate::engine::{self, Acquire, GuardPart, LockEntry, LockOptions, Session};
 use crate::error::LockError;
 use crate::owner::Owner;
 use crate::protocol::Kind;
@@ -52,7 +54,7 @@ const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 #[derive(Clone)]
 #[must_use = "a lock is not acquired until it is awaited"]
 pub struct Lock {
-    entries: Arc<[Arc<LockEntry>]>,
+    entries: PerName<Arc<LockEntry>>,
     selection: Selection,
     pub(super) options: LockOptions,
 }
@@ -66,7 +68,7 @@ enum Selection {
 
 impl Lock {
     /// Creates a lock on all `entries`, which must be distinct and sorted by name.
-    pub(crate) fn new(kind: Kind, entries: impl Into<Arc<[Arc<LockEntry>]>>) -> Self {
+    pub(crate) fn new(kind: Kind, entries: impl Into<PerName<Arc<LockEntry>>>) -> Self {
         Self {
             entries: entries.into(),
             selection: Selection::All,
@@ -97,9 +99,7 @@ impl Lock {
     /// * [`LockError::Closed`] if the client is closed.
     #[doc(alias = "acquire")]
     pub fn lock(&self) -> impl Future<Output = Result<Guard, LockError>> + Send + use<> {
-        let lock = self.clone();
-        // `None` would take 30 years.
-        async move { lock.acquire(MAX_WAIT).await?.ok_or(LockError::Closed) }
+        self.clone().acquire_without_limit()
     }
 
     /// Attempts to acquire the lock without waiting. Returns `Ok(None)` if it is already held.
@@ -139,8 +139,7 @@ impl Lock {
         &self,
         limit: Duration,
     ) -> impl Future<Output = Result<Option<Guard>, LockError>> + Send + use<> {
-        let lock = self.clone();
-        async move { lock.acquire(limit).await }
+        self.clone().acquire(limit)
     }
 
     /// Sets how many permits of a [`semaphore`](crate::Client::semaphore) to acquire atomically.
@@ -219,54 +218,66 @@ impl Lock {
         self
     }
 
-    async fn acquire(&self, limit: Duration) -> Result<Option<Guard>, LockError> {
-        let mut span = WaitSpan::new(|| self.names().collect::<Vec<_>>().join(", "));
-        self.validate()
-            .inspect_err(|_| span.outcome = WaitOutcome::Failed)?;
-        let acquire = Acquire::new(&self.options);
-
-        if let [entry] = &*self.entries
-            && let Some(acquired) = acquire.try_local(entry)
-        {
-            span.outcome = WaitOutcome::Acquired;
-            let guard = Guard::new(vec![acquired], self.entries.clone());
-            // A task that loops over the fast path would otherwise never yield.
-            consume_budget().await;
-            return Ok(Some(guard));
-        }
-
-        // Boxed to keep the fast-path future small.
-        let result = Box::pin(self.acquire_slow(acquire, limit)).await;
-        span.outcome = match result {
-            Ok(Some(_)) => WaitOutcome::Acquired,
-            Ok(None) => WaitOutcome::Busy,
-            Err(_) => WaitOutcome::Failed,
-        };
-        result
+    fn acquire_without_limit(self) -> impl Future<Output = Result<Guard, LockError>> {
+        // `None` would take 30 years.
+        self.acquire(MAX_WAIT)
+            .map(|guard| guard?.ok_or(LockError::Closed))
     }
 
-    async fn acquire_slow(
-        &self,
-        acquire: Acquire<'_>,
-        limit: Duration,
-    ) -> Result<Option<Guard>, LockError> {
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` would store the lock twice"
+    )]
+    fn acquire(self, limit: Duration) -> impl Future<Output = Result<Option<Guard>, LockError>> {
+        async move {
+            let mut span = WaitSpan::new(|| self.names().collect::<Vec<_>>().join(", "));
+            self.validate()
+                .inspect_err(|_| span.outcome = WaitOutcome::Failed)?;
+
+            let result = if let Some(part) = self.try_local() {
+                // A task that loops over the fast path would otherwise never yield.
+                consume_budget().await;
+                Ok(Some(smallvec![part]))
+            } else {
+                // Boxed to keep the fast-path future small.
+                Box::pin(self.acquire_slow(limit)).await
+            };
+            span.outcome = match result {
+                Ok(Some(_)) => WaitOutcome::Acquired,
+                Ok(None) => WaitOutcome::Busy,
+                Err(_) => WaitOutcome::Failed,
+            };
+            Ok(result?.map(|parts| Guard::new(parts, self.entries)))
+        }
+    }
+
+    fn try_local(&self) -> Option<GuardPart> {
+        match &*self.entries {
+            [entry] => Acquire::new(&self.options).try_local(entry),
+            _ => None,
+        }
+    }
+
+    async fn acquire_slow(&self, limit: Duration) -> Result<Option<PerName<GuardPart>>, LockError> {
         let deadline = Instant::now() + limit.min(MAX_WAIT);
         let wait = pin!(async {
+            let acquire = Acquire::new(&self.options);
             let part = match (self.selection, &*self.entries) {
                 (Selection::All, [entry]) => acquire.run(entry, deadline).await?,
                 (Selection::Any, entries) => {
                     Box::pin(engine::acquire_any(acquire, entries, deadline)).await?
                 }
                 (Selection::All, entries) => {
-                    return Box::pin(engine::acquire_all(acquire, entries, deadline)).await;
+                    let parts = Box::pin(engine::acquire_all(acquire, entries, deadline)).await?;
+                    return Ok(parts.map(PerName::from_vec));
                 }
             };
-            Ok(part.map(|part| vec![part]))
+            Ok(part.map(|part| smallvec![part]))
         });
         match self.with_self_deadlock_warning(wait).await {
             // An attempt that does not wait cannot deadlock.
             Err(LockError::Deadlock) if limit.is_zero() => Ok(None),
-            result => Ok(result?.map(|parts| Guard::new(parts, self.entries.clone()))),
+            result => result,
         }
     }
 
@@ -328,7 +339,7 @@ impl IntoFuture for Lock {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.lock())
+        Box::pin(self.acquire_without_limit())
     }
 }
 

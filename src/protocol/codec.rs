@@ -2,6 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use smallvec::SmallVec;
+
 use super::error::{BackendError, Result};
 use super::inspect::{LockInfo, TicketInfo};
 use super::reply::{Event, Grant, Reply};
@@ -47,7 +49,7 @@ pub fn unexpected_reply(text: &str) -> BackendError {
 }
 
 fn parse_reply(text: &str, lease: Duration) -> Option<Reply> {
-    Some(match *text.split(' ').collect::<Vec<_>>() {
+    Some(match *text.split(' ').collect::<SmallVec<[_; 3]>>() {
         ["granted", token, contended] => Reply::Granted(Grant {
             token: token.parse().ok()?,
             is_contended: contended == "1",

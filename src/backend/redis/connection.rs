@@ -130,7 +130,7 @@ impl Connection {
             if self.replicas > 0
                 && !is_user_data
                 && reply.iter().any(|line| needs_replication(line))
-                && let Err(error) = raw.wait_for_replicas(self.replicas).await
+                && let Err(error) = Box::pin(raw.wait_for_replicas(self.replicas)).await
             {
                 let script = socket.config.polling.select(&scripts::LOCK);
                 let is_batch = reply.len() > 1 && command.get(1) == Some(&script.sha1());
@@ -194,7 +194,7 @@ impl Connection {
             return current;
         }
         let mut state = self.state.clone();
-        let _ = timeout(RESPONSE_TIMEOUT, state.wait_for(is_settled)).await;
+        let _ = Box::pin(timeout(RESPONSE_TIMEOUT, state.wait_for(is_settled))).await;
         state.borrow().clone()
     }
 }

@@ -222,8 +222,7 @@ impl Backend for RedisBackend {
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
         if operation == Operation::Revoke {
             // Each one reads the whole queue, so a batch of them could block the server for long.
-            return self
-                .run(LockCommand::Apply(operation), slice::from_ref(request))
+            return Box::pin(self.run(LockCommand::Apply(operation), slice::from_ref(request)))
                 .await;
         }
         self.batcher.call(operation, request).await

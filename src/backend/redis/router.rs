@@ -52,7 +52,8 @@ impl Router {
     pub async fn eval(&self, key: &str, call: ScriptCall<'_>) -> Result<Vec<String>> {
         match self {
             Self::Single(connection) => connection.eval(call).await,
-            Self::Cluster(cluster) => cluster.eval(key, call).await,
+            // Boxed to keep the future of a call to a single server small.
+            Self::Cluster(cluster) => Box::pin(cluster.eval(key, call)).await,
         }
     }
 

@@ -193,7 +193,7 @@ impl Hold {
         let mut duplicate = Self::new(self.session.clone(), ticket);
         while self.ticket.is_held() {
             match duplicate
-                .acquire(Wait::new(&Waiters::default(), Instant::now()))
+                .acquire(&Wait::new(&Waiters::default(), Instant::now()))
                 .await
             {
                 Ok(Some(_)) => {

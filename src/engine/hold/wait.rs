@@ -52,7 +52,7 @@ impl Hold {
     ///
     /// The ticket keeps its queue position until the hold is dropped, so another task can resume
     /// the wait.
-    pub async fn acquire(&mut self, wait: Wait<'_>) -> Result<Option<i64>, LockError> {
+    pub async fn acquire(&mut self, wait: &Wait<'_>) -> Result<Option<i64>, LockError> {
         if let Some(token) = self.begin_use() {
             return Ok(Some(token));
         }
@@ -70,11 +70,12 @@ impl Hold {
         loop {
             if mem::take(&mut is_queued) {
                 counted.get_or_insert_with(|| wait.waiters.count_queued(&session.awaited_names));
+                // The timers are boxed to keep the future of an uncontended acquire small.
                 tokio::select! {
                     biased;
                     () = self.ticket.woken() => {}
-                    () = sleep_until(wait.deadline) => return Ok(None),
-                    () = self.recheck_due(&wait, last_position) => {}
+                    () = Box::pin(sleep_until(wait.deadline)) => return Ok(None),
+                    () = Box::pin(self.recheck_due(wait, last_position)) => {}
                     () = &mut session_woken => {}
                 }
                 if let Some(token) = self.begin_use() {

@@ -100,7 +100,7 @@ async fn try_atomically(
     if Hold::try_acquire_all(&mut holds).await?.is_none() {
         return Ok(None);
     }
-    let claims: Vec<_> = holds.into_iter().map(Claim::Dedicated).collect();
+    let claims: Vec<_> = holds.into_iter().map(Claim::dedicated).collect();
     for (entry, claim) in entries.iter().zip(&claims) {
         entry.on_acquired(claim);
     }

@@ -129,7 +129,7 @@ impl Ticket {
                     grant,
                     ignore_replies_before: now,
                     acquired_at: now,
-                    confirmed_at: now,
+                    fresh_until: now + self.request.lease / 3,
                     expires_at,
                 });
             }
@@ -143,7 +143,7 @@ impl Ticket {
                     grant,
                     ignore_replies_before: sent_at,
                     acquired_at: now,
-                    confirmed_at: now,
+                    fresh_until: now + self.request.lease / 3,
                     expires_at: expiry(sent_at, grant.lease),
                 });
             }
@@ -157,7 +157,7 @@ impl Ticket {
                 && let Phase::Held(lease) = &mut state.phase
             {
                 lease.expires_at = lease.expires_at.max(expiry(sent_at, grant.lease));
-                lease.confirmed_at = now;
+                lease.fresh_until = now + self.request.lease / 3;
                 state.needs_revalidation &= state.unconfirmed_at > Some(sent_at);
             }
         });
@@ -232,7 +232,7 @@ impl Ticket {
         self.update_silently(|state, now| {
             let lease = state.lease()?;
             let token = lease.grant.token;
-            (self.is_recently_confirmed(state, now)
+            (state.is_recently_confirmed(now)
                 && state.remaining(now) > self.request.handoff_lease() / 3)
                 .then(|| {
                     state.user = Some(User::current());

@@ -47,7 +47,11 @@ impl Ticket {
     }
 
     pub fn is_held(&self) -> bool {
-        self.state.lock_unpoisoned().is_held(self.now())
+        // Shared readers contend for the mutex, so read the clock outside it. Only a negative result,
+        // which is final, has to be ordered with a concurrent renewal.
+        let lease_end = self.state.lock_unpoisoned().held_until();
+        lease_end.is_some_and(|end| self.now() < end)
+            || self.state.lock_unpoisoned().is_held(self.now())
     }
 
     pub fn is_ended(&self) -> bool {
@@ -106,14 +110,7 @@ impl Ticket {
         // Every shared reader gets here, so read the clock outside the mutex.
         let now = self.now();
         let state = self.state.lock_unpoisoned();
-        state.is_shareable(now) && self.is_recently_confirmed(&state, now)
-    }
-
-    /// Bounds how long new guards are created under a hold that the backend has lost.
-    pub(super) fn is_recently_confirmed(&self, state: &TicketState, now: Instant) -> bool {
-        state
-            .lease()
-            .is_some_and(|lease| now - lease.confirmed_at < self.request.lease / 3)
+        state.is_shareable(now) && state.is_recently_confirmed(now)
     }
 
     /// Returns whether the hold still runs on a handoff lease, or another shortened one.

@@ -47,8 +47,8 @@ pub struct Lease {
     /// Replies to requests sent before this time do not describe this grant.
     pub ignore_replies_before: Instant,
     pub acquired_at: Instant,
-    /// When the backend last confirmed the hold.
-    pub confirmed_at: Instant,
+    /// A third of a lease after the backend last confirmed the hold. No task starts using it later.
+    pub fresh_until: Instant,
     pub expires_at: Instant,
 }
 
@@ -88,16 +88,24 @@ impl TicketState {
     }
 
     pub fn is_held(&self, now: Instant) -> bool {
-        !self.remaining(now).is_zero()
+        self.held_until().is_some_and(|end| now < end)
+    }
+
+    pub fn held_until(&self) -> Option<Instant> {
+        let expires_at = self.lease()?.expires_at;
+        Some(
+            self.deadline
+                .map_or(expires_at, |deadline| deadline.min(expires_at)),
+        )
     }
 
     pub fn remaining(&self, now: Instant) -> Duration {
-        let Some(lease) = self.lease() else {
-            return Duration::ZERO;
-        };
-        self.deadline
-            .map_or(lease.expires_at, |deadline| deadline.min(lease.expires_at))
-            - now
+        self.held_until().map_or(Duration::ZERO, |end| end - now)
+    }
+
+    /// Bounds how long new guards are created under a hold that the backend has lost.
+    pub fn is_recently_confirmed(&self, now: Instant) -> bool {
+        self.lease().is_some_and(|lease| now < lease.fresh_until)
     }
 
     pub fn held_for(&self, now: Instant) -> Duration {
@@ -135,8 +143,5 @@ impl User {
 
 /// Returns when the client stops trusting a lease, allowing 1% plus 10 ms for clock drift.
 pub fn expiry(start: Instant, lease: Duration) -> Instant {
-    start
-        + lease
-            .mul_f64(0.99)
-            .saturating_sub(Duration::from_millis(10))
+    start + (lease - lease / 100).saturating_sub(Duration::from_millis(10))
 }

@@ -98,8 +98,9 @@ impl Dispatcher {
             self.let_requests_accumulate(backlog_delay).await;
 
             // Bounded by the current length, so that busy callers cannot postpone the send.
-            let others = (0..receiver.len()).map_while(|_| receiver.try_recv().ok());
-            let mut requests = Vec::new();
+            let backlog = receiver.len();
+            let others = (0..backlog).map_while(|_| receiver.try_recv().ok());
+            let mut requests = Vec::with_capacity(backlog + 1);
             for job in [first].into_iter().chain(others) {
                 match job {
                     Job::Request(request) => requests.push(request),
@@ -165,7 +166,9 @@ impl Dispatcher {
         let executor = self.executor.clone();
         let slot = |queued: &QueuedRequest| executor.slot(&queued.request.lock);
         // The sort is stable, so it preserves the order per lock.
-        requests.sort_by_cached_key(slot);
+        if !executor.router.allows_multi_key_calls() {
+            requests.sort_by_cached_key(slot);
+        }
         let is_suspended = Instant::now() < self.suspended_until;
         let max_requests = if is_suspended { 1 } else { MAX_REQUESTS };
 

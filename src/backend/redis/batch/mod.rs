@@ -91,14 +91,15 @@ impl Batcher {
             return Box::pin(self.executor.run(&requests)).await?.remove(0);
         }
         let (reply_to, reply) = oneshot::channel();
-        let job = Job::Request(QueuedRequest {
+        // A failure drops the job, which closes `reply`.
+        let _ = self.jobs.send(Job::Request(QueuedRequest {
             operation,
             request: request.clone(),
             reply_to,
             outstanding,
             dispatched: Outstanding::new(&self.dispatched),
-        });
-        self.submit(job, reply).await
+        }));
+        self.receive(reply).await
     }
 
     /// Executes a command on several locks in a script call of its own, after all earlier requests.
@@ -153,15 +154,14 @@ impl Batcher {
         let job = Job::Separate(Box::pin(async move {
             let _ = reply_to.send(call.await);
         }));
-        self.submit(job, reply).await
+        let _ = self.jobs.send(job);
+        self.receive(reply).await
     }
 
-    async fn submit<T>(&self, job: Job, reply: oneshot::Receiver<Result<T>>) -> Result<T> {
-        // A failure drops the job, which closes `reply`.
-        let _ = self.jobs.send(job);
+    async fn receive<T>(&self, reply: oneshot::Receiver<Result<T>>) -> Result<T> {
         let is_foreign = Handle::try_current().is_ok_and(|current| current.id() != self.runtime);
         let reply = if is_foreign {
-            timeout(FOREIGN_RUNTIME_TIMEOUT, reply)
+            Box::pin(timeout(FOREIGN_RUNTIME_TIMEOUT, reply))
                 .await
                 .map_err(|_| BackendError::transient("request timed out"))?
         } else {

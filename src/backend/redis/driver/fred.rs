@@ -104,7 +104,7 @@ impl Driver {
     pub async fn send(&self, command: &[&str]) -> Result<Vec<String>, String> {
         let (name, args) = (command[0], &command[1..]);
         if name.ends_with("SUBSCRIBE") {
-            self.send_tracked_change(name, args).await?;
+            Box::pin(self.send_tracked_change(name, args)).await?;
             return Ok(Vec::new());
         }
         let command = CustomCommand::new(name, ClusterHash::Random, false);
@@ -163,7 +163,7 @@ impl Driver {
         let is_settled = |changes: &SubscriptionChanges| {
             changes.has_failed || changes.pending.range(..next_id).next().is_none()
         };
-        match self.changes.subscribe().wait_for(is_settled).await {
+        match Box::pin(self.changes.subscribe().wait_for(is_settled)).await {
             Ok(changes) if !changes.has_failed => Ok(()),
             _ => Err("connection lost".to_owned()),
         }

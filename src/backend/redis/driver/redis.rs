@@ -112,9 +112,9 @@ impl Driver {
         let mut connection = self.connection.clone();
         match command {
             // These get one reply per channel, which only the dedicated methods expect.
-            ["SUBSCRIBE", channels @ ..] => connection.subscribe(channels).await?,
-            ["PSUBSCRIBE", channels @ ..] => connection.psubscribe(channels).await?,
-            ["UNSUBSCRIBE", channels @ ..] => connection.unsubscribe(channels).await?,
+            ["SUBSCRIBE", channels @ ..] => Box::pin(connection.subscribe(channels)).await?,
+            ["PSUBSCRIBE", channels @ ..] => Box::pin(connection.psubscribe(channels)).await?,
+            ["UNSUBSCRIBE", channels @ ..] => Box::pin(connection.unsubscribe(channels)).await?,
             _ => {
                 let size = command.iter().map(|arg| arg.len()).sum();
                 let mut packed = Cmd::with_capacity(command.len(), size);
