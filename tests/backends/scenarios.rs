@@ -62,7 +62,10 @@ async fn paused_holder_loses_the_lock_and_is_fenced(fixture: &Fixture) -> Result
 
 async fn lost_replies_preserve_holds_and_queue_positions(fixture: &Fixture) -> Result {
     let proxy = Proxy::to(fixture.server.port());
-    let proxied = Client::connect(fixture.server.url_at(proxy.port())).await?;
+    // Each lost reply costs a response timeout, which follows the lease.
+    let proxied = Client::connect(fixture.server.url_at(proxy.port()))
+        .lease(12_000 * MILLI)
+        .await?;
     for _ in 0..3 {
         proxy.drop_traffic(Direction::ToClient);
         let guard = with_timeout("the lock after a lost reply", proxied.lock("a").lock()).await?;
