@@ -37,7 +37,7 @@ pub use self::coordinator::{
     Change, Coordinator, EnqueueError, FencedValue, Session, VersionedValue, Watch, check_version,
     foreign_data,
 };
-use self::coordinator::{operation_timeout, timed_out};
+use self::coordinator::{operation_timeout, request_timeout, timed_out};
 use self::operations::Operations;
 pub use self::queue::{Node, Queue, TicketData, WatchTarget};
 use self::registry::{ExpiredNode, Registry};
@@ -68,6 +68,7 @@ pub fn open(coordinator: impl Coordinator, address: String, lease: Duration) -> 
         coordinator,
         operations,
         address,
+        operation_timeout: operation_timeout(lease),
         maintenance,
     });
     BackendHandle { backend, events }
@@ -77,12 +78,13 @@ struct EphemeralBackend {
     coordinator: Arc<dyn Coordinator>,
     operations: Operations,
     address: String,
+    operation_timeout: Duration,
     maintenance: JoinHandle<()>,
 }
 
 impl EphemeralBackend {
     async fn with_timeout<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
-        timeout(operation_timeout(self.operations.policy), request)
+        timeout(self.operation_timeout, request)
             .await
             .unwrap_or_else(|_| Err(timed_out()))
             .map_err(|error| error.at(&self.address))
@@ -169,7 +171,7 @@ impl Backend for EphemeralBackend {
 /// Keeps the session alive, and deletes the nodes of expired tickets.
 async fn maintain(coordinator: Arc<dyn Coordinator>, registry: Arc<Registry>, lease: Duration) {
     let interval = MAX_MAINTENANCE_INTERVAL.min(lease / 4);
-    let limit = operation_timeout(ConnectionPolicy::for_lease(lease));
+    let limit = request_timeout(ConnectionPolicy::for_lease(lease));
     let keep_alive = async {
         loop {
             let _ = timeout(limit, coordinator.session()).await;

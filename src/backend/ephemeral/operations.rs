@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::timeout;
 
-use super::coordinator::{Coordinator, EnqueueError, Session, operation_timeout, timed_out};
+use super::coordinator::{Coordinator, EnqueueError, Session, request_timeout, timed_out};
 use super::queue::{Node, Placement, Queue, Status, has_capacity};
 use super::registry::{NodeState, Registry};
 use super::watcher::Watcher;
@@ -292,10 +292,15 @@ impl Operations {
     async fn session(&self) -> Result<Session> {
         let coordinator = self.coordinator.clone();
         let mut session = Box::pin(async move { coordinator.session().await });
-        if let Some(result) = (&mut session).now_or_never() {
+        let first_poll = {
+            // Timers that this poll creates must not depend on the caller's runtime.
+            let _context = self.runtime.enter();
+            (&mut session).now_or_never()
+        };
+        if let Some(result) = first_poll {
             return result;
         }
-        let limit = operation_timeout(self.policy);
+        let limit = request_timeout(self.policy);
         let task = self
             .runtime
             .spawn(async move { timeout(limit, session).await });

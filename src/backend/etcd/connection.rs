@@ -26,12 +26,14 @@ use crate::backend::ephemeral::Change;
 use crate::backend::ephemeral::transport::{
     Connected, Credentials, Dialer, Liveness, Protocol, connection_lost, transport_error,
 };
+use crate::backend::options::Transport;
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
 #[derive(Clone)]
 pub struct Connector {
     pub dialer: Dialer,
+    pub transport: Transport,
     pub credentials: Option<Credentials>,
     /// A key that the client may read. It does not need to exist.
     pub probe_key: String,
@@ -40,10 +42,9 @@ pub struct Connector {
 
 impl Connector {
     pub fn origin(&self, HostPort { host, port }: &HostPort) -> Option<Uri> {
-        let scheme = if matches!(self.dialer, Dialer::Tcp) {
-            "http"
-        } else {
-            "https"
+        let scheme = match self.transport {
+            Transport::Tls => "https",
+            _ => "http",
         };
         let uri = if host.contains(':') {
             format!("{scheme}://[{host}]:{port}")

@@ -91,6 +91,7 @@ impl Etcd {
         let connector = Connector {
             dialer: Dialer::from_url(url, transport)?,
             credentials: Credentials::from_url(url, options)?,
+            transport,
             probe_key: keys.probe(),
             response_timeout: policy.response_timeout,
         };

@@ -47,6 +47,12 @@ impl SessionLease {
         if let Some(session) = fresh() {
             return Ok(session);
         }
+        // A slow renewal delays other requests only once the lease is running short.
+        if self.renewal.try_lock().is_err()
+            && let Some(session) = self.lasting_longer_than(self.ttl / 2)
+        {
+            return Ok(session);
+        }
         let _renewal = self.renewal.lock().await;
         if let Some(session) = fresh() {
             return Ok(session);

@@ -104,7 +104,7 @@ pub async fn assert_idle_waiters_are_quiet(
             }
         }
     };
-    let settled = timeout(3 * TEST_TIMEOUT, settle).await;
+    let settled = timeout(2 * TEST_TIMEOUT + 50 * MILLI * count as u32, settle).await;
     let finished = waiters.try_join_next();
     assert!(finished.is_none(), "{finished:?}");
     settled??;

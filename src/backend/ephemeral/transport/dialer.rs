@@ -1,10 +1,15 @@
 //! TCP and TLS streams, and the credentials that are sent over them.
 
 use std::error::Error;
+use std::io;
 use std::iter::successors;
+use std::net::SocketAddr;
+use std::time::Duration;
 
+use futures_util::future::select_ok;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 use crate::backend::net;
 use crate::backend::options::{BackendOptions, Transport};
@@ -36,11 +41,14 @@ impl Credentials {
     }
 }
 
-#[derive(Clone)]
-pub enum Dialer {
-    Tcp,
+/// The head start of each address of a host over the next one.
+const ADDRESS_STAGGER: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Default)]
+pub struct Dialer {
     #[cfg(feature = "tls")]
-    Tls(TlsOptions),
+    tls: Option<TlsOptions>,
+    last_address: Option<SocketAddr>,
 }
 
 #[cfg_attr(not(feature = "tls"), allow(unused_variables))]
@@ -49,41 +57,57 @@ impl Dialer {
     pub fn from_url(url: &mut Url, transport: Transport) -> Result<Self, ConnectError> {
         match transport {
             #[cfg(feature = "tls")]
-            Transport::Tls => TlsOptions::from_url(url).map(Self::Tls),
+            Transport::Tls => Ok(Self {
+                tls: Some(TlsOptions::from_url(url)?),
+                last_address: None,
+            }),
             #[cfg(not(feature = "tls"))]
             Transport::Tls => Err(crate::backend::options::missing_feature("tls")),
-            _ => Ok(Self::Tcp),
+            _ => Ok(Self::default()),
         }
     }
 
     /// Opens a stream. `alpn` is the application protocol to negotiate over TLS.
-    pub async fn dial(&self, member: &HostPort, alpn: Option<&str>) -> Result<Box<dyn Stream>> {
-        let address = net::resolve(member).await.map_err(transport_error)?;
-        let stream = TcpStream::connect(address).await.map_err(transport_error)?;
-        stream.set_nodelay(true).map_err(transport_error)?;
-        match self {
-            Self::Tcp => Ok(Box::new(stream)),
-            #[cfg(feature = "tls")]
-            Self::Tls(options) => {
-                // The files were valid at first, so they are probably being replaced.
-                let mut config = options.client_config().map_err(transport_error)?;
-                config.alpn_protocols.extend(alpn.map(Vec::from));
-                let name = options
-                    .server_name(&member.host)
-                    .to_owned()
-                    .try_into()
-                    .map_err(|_| {
-                        BackendError::permanent("the host is not a valid TLS name (set `tls_name`)")
-                    })?;
-                let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
-                Ok(Box::new(
-                    connector
-                        .connect(name, stream)
-                        .await
-                        .map_err(transport_error)?,
-                ))
-            }
+    pub async fn dial(&mut self, member: &HostPort, alpn: Option<&str>) -> Result<Box<dyn Stream>> {
+        let addresses = net::resolve_all(member).await.map_err(transport_error)?;
+        let stream = self
+            .connect_to_any(addresses)
+            .await
+            .map_err(transport_error)?;
+        #[cfg(feature = "tls")]
+        if let Some(options) = &self.tls {
+            // The files were valid at first, so they are probably being replaced.
+            let mut config = options.client_config().map_err(transport_error)?;
+            config.alpn_protocols.extend(alpn.map(Vec::from));
+            let name = options.server_name(&member.host).to_owned().try_into();
+            let name = name.map_err(|_| {
+                BackendError::permanent("the host is not a valid TLS name (set `tls_name`)")
+            })?;
+            let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+            let stream = connector.connect(name, stream).await;
+            return Ok(Box::new(stream.map_err(transport_error)?));
         }
+        Ok(Box::new(stream))
+    }
+
+    /// Races the addresses of a host. One name can stand for all members, and a hung member still
+    /// accepts connections, so the address of the previous connection starts last.
+    async fn connect_to_any(&mut self, mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+        if addresses.is_empty() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        fastrand::shuffle(&mut addresses);
+        addresses.sort_by_key(|address| Some(*address) == self.last_address);
+        let attempts = addresses.into_iter().zip(0..).map(|(address, rank)| {
+            Box::pin(async move {
+                sleep(ADDRESS_STAGGER * rank).await;
+                TcpStream::connect(address).await
+            })
+        });
+        let (stream, _) = select_ok(attempts).await?;
+        stream.set_nodelay(true)?;
+        self.last_address = stream.peer_addr().ok();
+        Ok(stream)
     }
 }
 
@@ -100,5 +124,28 @@ pub fn transport_error(error: impl Error + 'static) -> BackendError {
         BackendError::Permanent(format!("{cause} (check the URL options `cert` and `key`)"))
     } else {
         BackendError::transient(cause.split(" (os error").next().unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reconnect_prefers_another_address() -> io::Result<()> {
+        let listeners = [
+            TcpListener::bind("127.0.0.1:0")?,
+            TcpListener::bind("127.0.0.1:0")?,
+        ];
+        let addresses = vec![listeners[0].local_addr()?, listeners[1].local_addr()?];
+        let mut dialer = Dialer::default();
+        for _ in 0..10 {
+            let previous = dialer.last_address;
+            let stream = dialer.connect_to_any(addresses.clone()).await?;
+            assert_ne!(Some(stream.peer_addr()?), previous);
+        }
+        Ok(())
     }
 }

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::dialer::{Credentials, Dialer, Stream, transport_error};
 pub use self::liveness::Liveness;
+use super::coordinator::{request_timeout, timed_out};
 use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
@@ -47,6 +48,8 @@ pub struct Connected<C> {
 pub struct Failover<C> {
     /// `None` while connecting, and an error while backing off.
     state: watch::Receiver<Option<Result<C>>>,
+    /// How long a caller waits while the task tries one member after another.
+    wait_limit: Duration,
 }
 
 impl<C: Clone + Send + Sync + 'static> Failover<C> {
@@ -63,14 +66,21 @@ impl<C: Clone + Send + Sync + 'static> Failover<C> {
             policy,
         };
         tokio::spawn(supervisor.run(sender));
-        Self { state }
+        Self {
+            state,
+            wait_limit: request_timeout(policy),
+        }
     }
 
     /// Returns the current connection, or the outcome of the latest attempt to open one.
     pub async fn client(&self) -> Result<C> {
+        if let Some(outcome) = &*self.state.borrow() {
+            return outcome.clone();
+        }
         let mut state = self.state.clone();
-        let outcome = state.wait_for(Option::is_some).await;
+        let outcome = timeout(self.wait_limit, state.wait_for(Option::is_some)).await;
         outcome
+            .map_err(|_| timed_out())?
             .ok()
             .and_then(|outcome| outcome.clone())
             .unwrap_or_else(|| Err(connection_lost()))
