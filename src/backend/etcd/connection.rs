@@ -22,6 +22,8 @@ use super::error;
 use super::proto::{
     AuthenticateRequest, AuthenticateResponse, KeyRange, WatchRequest, WatchResponse,
 };
+use super::rpc::{Lane, Method};
+use super::window::Window;
 use crate::backend::ephemeral::Change;
 use crate::backend::ephemeral::transport::{
     Connected, Credentials, Dialer, Liveness, Protocol, connection_lost, transport_error,
@@ -29,6 +31,10 @@ use crate::backend::ephemeral::transport::{
 use crate::backend::options::Transport;
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
+
+const REQUEST_WINDOW: usize = 256;
+/// Smaller, because no caller waits for a watch to be set.
+const WATCH_WINDOW: usize = 32;
 
 #[derive(Clone)]
 pub struct Connector {
@@ -75,6 +81,9 @@ impl Protocol for Connector {
             settings: self.clone(),
             token: watch::Sender::default(),
             liveness: Liveness::new(),
+            reads: Window::new(REQUEST_WINDOW),
+            writes: Window::new(REQUEST_WINDOW),
+            watches: Window::new(WATCH_WINDOW),
             failures,
             closed: CancellationToken::new(),
         });
@@ -108,6 +117,9 @@ pub struct Connection {
     origin: Uri,
     token: watch::Sender<Token>,
     liveness: Liveness,
+    reads: Window,
+    writes: Window,
+    watches: Window,
     /// Makes the driver give up this member.
     failures: mpsc::Sender<BackendError>,
     closed: CancellationToken,
@@ -124,7 +136,7 @@ impl Connection {
     /// Sends a request, and repeats it once if the server rejects the token.
     pub async fn call<R: Message + Default + 'static>(
         &self,
-        method: &'static str,
+        method: Method,
         request: impl Message + Clone + 'static,
     ) -> Result<R> {
         self.while_open(async {
@@ -158,9 +170,7 @@ impl Connection {
         let end_on_drop = ended.clone().drop_guard();
         let confirmed = self.while_open(async {
             let token = self.valid_token().await;
-            let mut responses = self
-                .start("/etcdserverpb.Watch/Watch", requests, token)
-                .await?;
+            let mut responses = self.start(Method::WATCH, requests, token).await?;
             let response: WatchResponse = next_response(&mut responses).await?;
             if response.canceled {
                 return Err(Status::aborted(response.cancel_reason));
@@ -214,10 +224,7 @@ impl Connection {
             name: credentials.user.clone(),
             password: (credentials.password)(),
         };
-        let mut header = match self
-            .unary("/etcdserverpb.Auth/Authenticate", request, None)
-            .await
-        {
+        let mut header = match self.unary(Method::AUTHENTICATE, request, None).await {
             Ok(AuthenticateResponse { token }) => token.parse::<AsciiMetadataValue>().ok(),
             // Lets an operator deploy credentials before enabling authentication.
             Err(status) if error::is_auth_disabled(&status) => None,
@@ -235,7 +242,7 @@ impl Connection {
 
     async fn unary<R: Message + Default + 'static>(
         &self,
-        method: &'static str,
+        method: Method,
         request: impl Message + 'static,
         token: Option<AsciiMetadataValue>,
     ) -> Result<R, Status> {
@@ -248,7 +255,7 @@ impl Connection {
 
     async fn start<R: Message + Default + 'static>(
         &self,
-        method: &'static str,
+        method: Method,
         requests: BoxStream<'static, impl Message + 'static>,
         token: Option<AsciiMetadataValue>,
     ) -> Result<Streaming<R>, Status> {
@@ -264,8 +271,17 @@ impl Connection {
         // Other programs' keys below a lock's name can be part of a read, and must not fail it.
         let mut grpc =
             Grpc::with_origin(service, self.origin.clone()).max_decoding_message_size(usize::MAX);
-        let path = PathAndQuery::from_static(method);
-        let response = grpc.streaming(request, path, ProstCodec::default()).await?;
+        let path = PathAndQuery::from_static(method.path);
+        let call =
+            Box::pin(async move { grpc.streaming(request, path, ProstCodec::default()).await });
+        let response = match method.lane {
+            Lane::Urgent => Some(call.await),
+            Lane::Read => self.reads.run(call).await,
+            Lane::Write => self.writes.run(call).await,
+            Lane::Watch => self.watches.run(call).await,
+        };
+        let response =
+            response.ok_or_else(|| Status::unavailable("the runtime has shut down"))??;
         self.liveness.record_reply();
         Ok(response.into_inner())
     }

@@ -6,16 +6,14 @@ use super::keys::Keys;
 use super::proto::{
     Compare, KeyRange, MemberListResponse, RangeRequest, RequestOp, StatusResponse, TxnRequest,
 };
+use super::rpc::Method;
 use crate::backend::ephemeral::check_version;
 use crate::protocol::{Check, Result};
 
 pub async fn run(connection: &Connection, keys: &Keys) -> Vec<Check> {
     // Some versions reserve these calls for the root user.
     let unknown = |what, error| Check::Warning(format!("cannot check etcd's {what}: {error}"));
-    let mut checks = match connection
-        .call("/etcdserverpb.Maintenance/Status", ())
-        .await
-    {
+    let mut checks = match connection.call(Method::STATUS, ()).await {
         Ok(StatusResponse { version, errors }) => {
             vec![check_version("etcd", &version, [3, 4]), alarms(&errors)]
         }
@@ -46,9 +44,7 @@ fn alarms(errors: &[String]) -> Check {
 }
 
 async fn members(connection: &Connection) -> Result<Check> {
-    let list: MemberListResponse = connection
-        .call("/etcdserverpb.Cluster/MemberList", ())
-        .await?;
+    let list: MemberListResponse = connection.call(Method::MEMBER_LIST, ()).await?;
     Ok(
         match list
             .members

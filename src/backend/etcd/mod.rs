@@ -17,6 +17,7 @@ mod rpc;
 mod session;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -69,6 +69,8 @@ pub async fn assert_idle_waiters_are_quiet(
         .lease(Duration::from_secs(3600))
         .await?;
     let client = Client::connect(url).await?;
+    // The burst must not starve the renewals of this hold.
+    let bystander = client.lock("bystander").await?;
     let (mut guards, mut waiters) = (Vec::new(), JoinSet::new());
     for target in targets {
         let acquires =
@@ -83,6 +85,7 @@ pub async fn assert_idle_waiters_are_quiet(
             waiters.spawn(target.lock(&client, index).lock());
         }
     }
+    let total = waiters.len();
     let settle = async {
         while holder
             .inspect("*")
@@ -90,7 +93,7 @@ pub async fn assert_idle_waiters_are_quiet(
             .iter()
             .map(|lock| lock.waiters.len())
             .sum::<usize>()
-            < waiters.len()
+            < total
         {
             sleep(500 * MILLI).await;
         }
@@ -99,15 +102,16 @@ pub async fn assert_idle_waiters_are_quiet(
             sleep(IDLE_WINDOW).await;
             let rate = (requests()? - before) / started.elapsed().as_secs();
             println!("{count} waiters each for {targets:?}: {rate} requests per second");
-            if rate < waiters.len() as u64 / 10 {
+            if rate < total as u64 / 10 {
                 return anyhow::Ok(());
             }
         }
     };
-    let settled = timeout(2 * TEST_TIMEOUT + 50 * MILLI * count as u32, settle).await;
-    let finished = waiters.try_join_next();
-    assert!(finished.is_none(), "{finished:?}");
-    settled??;
+    tokio::select! {
+        settled = timeout(2 * TEST_TIMEOUT + 50 * MILLI * count as u32, settle) => settled??,
+        finished = waiters.join_next() => panic!("a waiter stopped waiting: {finished:?}"),
+    }
+    bystander.unlock().await?;
 
     drop(guards);
     let mut granted = Vec::new();
