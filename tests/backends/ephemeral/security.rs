@@ -46,7 +46,8 @@ pub async fn assert_mutual_tls_works(
         .map(|ca| format!("cert={0}.pem&key={0}.key", ca.path("client").display()));
     let name = "tls_name=redis.internal";
 
-    let client = Client::connect(url(&[&ca, name, &identity])).await?;
+    // A JVM that is still starting can take long over its first handshake.
+    let client = Client::connect(url(&[&ca, name, &identity, "unavailable_after=1m"])).await?;
     let guard = client.lock("a").await?;
     let unverified = Client::connect(url(&["skip_verify=true", &identity])).await?;
     assert!(unverified.lock("a").try_lock().await?.is_none());
