@@ -60,7 +60,7 @@ local function fast_acquire()
   return grant.reply
 end
 
-if not is_batch and (operation == 'acquire' or operation == 'try') then
+if not is_batch and (operation == 'acquire' or operation == 'try' or operation == 'wait') then
   local reply = fast_acquire()
   if reply then
     return reply

@@ -37,7 +37,7 @@ local function try_fast_paths()
     return renew()
   elseif not is_batch then
     return nil -- a lone request has tried the others where they are defined
-  elseif operation == 'acquire' or operation == 'try' then
+  elseif operation == 'acquire' or operation == 'try' or operation == 'wait' then
     return fast_acquire() or (#KEYS < 2 * MIN_REQUESTS_TO_INDEX and fast_enqueue())
   elseif operation == 'release' and has_waiters() then
     return fast_hand_off()

@@ -11,6 +11,7 @@
     ARGV[4]   owner, or empty
     ARGV[5]   lease, in ms
     ARGV[6]   the prefix of the clients' own channels
+    ARGV[7]   `relaxed` if the caller's next recheck is up to 11 s away
 
   The file of each operation describes its replies and events. An operation that needs a key with
   another application's data fails with WRONGTYPE, and leaves that data unchanged.

@@ -5,8 +5,8 @@
 
 -- Redisson's timeout per queue position, in ms. Java subtracts it whenever the queue advances.
 local POSITION_TIMEOUT = 300000
--- How many ms the head has to acquire a free lock. Longer than the recheck interval, and short
--- enough to delay the caller by less than its lease.
+-- How many ms the head has to acquire a free lock. Longer than the recheck interval of a head with
+-- the caller's lease, and short enough to delay the caller by less than that lease.
 local CLAIM_TIMEOUT = math.min(2500, math.floor(lease * 2 / 3))
 
 local queue_key = 'redisson_lock_queue:' .. tagged_key

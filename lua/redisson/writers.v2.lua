@@ -6,8 +6,8 @@
   Clients of version 1 have only the first subscription.
 ]]
 
--- In ms. Longer than two recheck intervals, and shorter than the lease.
-local HEARTBEAT_TTL = math.min(4000, lease - math.floor(lease / 3))
+-- In ms. Longer than the recheck interval, and shorter than the lease.
+local HEARTBEAT_TTL = ARGV[7] == 'relaxed' and 14000 or math.min(4000, lease - math.floor(lease / 3))
 local HEARTBEAT_VALUE = 'lockwright-writer'
 
 -- Named like a reader's lease, so that the same ACL patterns cover it.

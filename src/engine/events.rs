@@ -1,6 +1,7 @@
 //! The background task that dispatches backend events to tickets.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -37,6 +38,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
         }),
         Event::Revoked { ticket } => {
             if let Some(ticket) = session.ticket(&ticket) {
+                ticket.was_revoked.store(true, Relaxed);
                 ticket.mark_unconfirmed();
                 // The event may be stale and the ticket granted again, so let a renewal decide.
                 tokio::spawn(renew(session.clone(), vec![ticket]));

@@ -28,7 +28,7 @@ use crate::sync::MutexExt;
 pub struct LocalQueue {
     /// The hold that passes from turn to turn. The mutex's wait list is the queue.
     slot: Arc<AsyncMutex<Option<Hold>>>,
-    /// The ticket in `slot`, readable without having the turn.
+    /// The ticket in `slot` once a task has used it, readable without having the turn.
     ticket: Mutex<Weak<Ticket>>,
     /// The number of live [`Membership`]s.
     members: AtomicUsize,
@@ -153,7 +153,10 @@ impl Turn {
 
     /// Uses the hold that the previous task left, and returns a fencing token.
     pub fn try_inherit(&mut self) -> Option<i64> {
-        self.slot.as_mut()?.begin_use()
+        self.slot
+            .as_mut()?
+            .begin_use()
+            .inspect(|_| self.publish_ticket())
     }
 
     /// Acquires the lock with the previous task's ticket, or else with a new one.
@@ -171,12 +174,16 @@ impl Turn {
             *self.slot = None;
         }
         let hold = self.slot.get_or_insert_with(|| {
-            let hold = new_hold();
-            *self.membership.queue.ticket.lock_unpoisoned() = Arc::downgrade(&hold.ticket);
-            hold
+            *self.membership.queue.ticket.lock_unpoisoned() = Weak::new();
+            new_hold()
         });
         // Boxed to keep the future of a local handoff small.
-        Box::pin(hold.acquire(wait)).await
+        let token = Box::pin(hold.acquire(wait)).await?;
+        Ok(token.inspect(|_| self.publish_ticket()))
+    }
+
+    fn publish_ticket(&self) {
+        *self.queue().ticket.lock_unpoisoned() = Arc::downgrade(&self.hold().ticket);
     }
 
     /// Acquires a permit from another task or from the backend, whichever has one first.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::sync::atomic::Ordering::Relaxed;
+
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -56,6 +56,7 @@ impl Owners {
     /// one request is sent per interval.
     pub async fn watch_remote_holders(&self, session: &Session, name: &str) -> Infallible {
         let mut interval_start = self.interval_start.lock().await;
+        let _counted = session.owner_lookups.clone();
         loop {
             let started = *interval_start.get_or_insert_with(Instant::now);
             // The interval changes as other waiters come and go.
@@ -82,7 +83,7 @@ impl Owners {
 }
 
 fn lookup_interval(session: &Session) -> Duration {
-    let names = session.awaited_names.load(Relaxed) as u32;
+    let names = Arc::strong_count(&session.owner_lookups) as u32;
     RECHECK_INTERVAL.max(LOOKUP_INTERVAL_PER_NAME * names)
 }
 

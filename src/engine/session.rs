@@ -53,6 +53,8 @@ pub struct Session {
     pub(super) wake_waiters: Notify,
     /// The number of names for which a task is queued in the backend.
     pub(super) awaited_names: AtomicUsize,
+    /// Cloned for each name whose holders are being looked up on behalf of waiting owners.
+    pub(super) owner_lookups: Arc<()>,
     /// The shortest lease requested so far, which paces the watchdog.
     pub(super) shortest_lease: watch::Sender<Duration>,
     /// Every ticket that the backend may know. Ordered by sequence number, to keep
@@ -78,6 +80,7 @@ impl Session {
             runtime: Handle::current(),
             wake_waiters: Notify::new(),
             awaited_names: AtomicUsize::new(0),
+            owner_lookups: Arc::default(),
             tickets: Mutex::default(),
             started: Instant::now(),
             early_renewals,
@@ -149,15 +152,21 @@ impl Session {
                 is_shorter
             });
         }
+        self.register_with(|id| Request {
+            owner,
+            ..Request::new(lock, id, kind, weight, lease)
+        })
+    }
+
+    pub(super) fn register_with(
+        &self,
+        request_for: impl FnOnce(Arc<str>) -> Request,
+    ) -> Arc<Ticket> {
         // The time and the task ID let `inspect` show which task has been waiting since when.
         let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
         self.last_sequence.fetch_max(micros, Relaxed);
         let sequence = self.last_sequence.fetch_add(1, Relaxed) + 1;
-        let id = self.ticket_id(sequence);
-        let request = Request {
-            owner,
-            ..Request::new(lock, id, kind, weight, lease)
-        };
+        let request = request_for(self.ticket_id(sequence));
         let ticket = Arc::new(Ticket::new(request, sequence, self.backend.clock()));
         self.tickets
             .lock_unpoisoned()

@@ -198,7 +198,8 @@ impl Lock {
         self
     }
 
-    /// Reports the number of waiters ahead in the queue, on joining it and then every 1.5 s.
+    /// Reports the number of waiters ahead in the queue, on joining it and then periodically
+    /// (normally every 1.5 s).
     ///
     /// Holders are not counted. `callback` must not block. This disables local handoff.
     ///

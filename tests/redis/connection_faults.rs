@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockwright::LockError;
+use lockwright::{Client, LockError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{ContendedLock, MARGIN, command, connect};
+use crate::slow_link::SlowLink;
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::server::Server;
-use crate::support::time::with_timeout;
+use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// The server grants the names, but the client never receives the reply.
@@ -193,17 +194,28 @@ async fn paused_client_reads_buffered_replies() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_server_keeps_its_connection_and_locks() -> Result {
     let server = Server::start();
-    let proxy = Proxy::to(server.port());
-    let client = lockwright::Client::connect(proxy.url())
-        .lease(24 * SECOND)
-        .await?;
+    let link = SlowLink::to(server.port());
+    let client = Client::connect(link.url()).lease(24 * SECOND).await?;
     let guard = client.lock("a").await?;
-    proxy.delay(1650 * MILLI);
-    assert!(
-        tokio::time::timeout(25 * SECOND, guard.lost())
-            .await
-            .is_err()
-    );
+    link.set_round_trip(3300 * MILLI);
+    assert!(timeout(25 * SECOND, guard.lost()).await.is_err());
     guard.unlock().await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reconnects_while_a_reply_is_overdue() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    // The response timeout follows the client's lease, and outlasts that of the lock.
+    let client = Client::connect(proxy.url()).lease(60 * SECOND).await?;
+    let guard = client.lock("a").lease(8 * SECOND).await?;
+    let connections = proxy.connections();
+    proxy.refuse(true);
+    proxy.drop_traffic(Direction::ToServer);
+    eventually("a refused connection", || proxy.connections() > connections).await;
+    sleep(200 * MILLI).await;
+    proxy.refuse(false);
+    assert!(timeout(8 * SECOND, guard.lost()).await.is_err());
     Ok(())
 }

@@ -79,5 +79,15 @@ async fn relaxed_waiters_keep_their_positions() -> Result {
     let calls = server.script_calls() - before;
     assert!(calls < 2 * 700, "{calls} calls");
     assert_eq!(enqueued(), 702, "a live waiter was evicted");
+
+    // No event announces an expiry, so a short wait has to recheck before its deadline.
+    holder.lock("kept").await?.keep_for(SECOND).await?;
+    assert!(
+        client
+            .lock("kept")
+            .try_lock_for(8 * SECOND)
+            .await?
+            .is_some()
+    );
     Ok(())
 }

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use lockwright::{Client, Owner};
 
-use crate::Result;
 use crate::clients::wait_for_waiters;
 use crate::harness::{command, connect, redisson_url};
 use crate::processes::WORKER_TEST;
+use crate::support::proxy::Proxy;
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
 use crate::support::worker::Worker;
+use crate::{MILLI, Result, SECOND};
 
 async fn start_worker(server: &Server, command: &str) -> Worker {
     let mut worker = Worker::start(WORKER_TEST, &format!("{}?lease=2s 0", redisson_url(server)));
@@ -119,5 +120,53 @@ async fn java_holder_id_is_not_an_owner() -> Result {
             );
         }
     }
+    Ok(())
+}
+
+/// A subscription counts as a waiter, so it must not outlive the wait.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_connection_leaves_no_subscription_behind() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    let holder = connect(redisson_url(&server)).await;
+    let client = connect(format!("redisson://127.0.0.1:{}", proxy.port())).await;
+    let _guard = holder.lock("a").await?;
+    let waiter = tokio::spawn(client.lock("a").lock());
+    wait_for_waiters(&holder, "a", 1).await;
+
+    let connections = proxy.connections();
+    proxy.delay(1500 * MILLI);
+    eventually("a second connection", || proxy.connections() > connections).await;
+    waiter.abort();
+    eventually("the subscription to end", || {
+        command(&server, "PUBSUB CHANNELS redisson_lock*")
+            .items()
+            .is_empty()
+    })
+    .await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_idle_writers_recheck_rarely_and_stay_ahead_of_readers() -> Result {
+    let server = Server::start();
+    let holder = Client::connect(redisson_url(&server))
+        .lease(600 * SECOND)
+        .await?;
+    let client = connect(redisson_url(&server)).await;
+    let mut reads = Vec::new();
+    for name in (0..700)
+        .map(|number| number.to_string())
+        .chain(["a".into()])
+    {
+        reads.push(holder.rw_lock(&name).read().await?);
+        tokio::spawn(client.rw_lock(name).write().lock());
+    }
+    tokio::time::sleep(2 * SECOND).await;
+    let before = server.script_calls();
+    tokio::time::sleep(5 * SECOND).await;
+    let calls = server.script_calls() - before;
+    assert!(calls < 2 * 700, "{calls} calls");
+    assert!(reader_has_to_wait(&connect(redisson_url(&server)).await).await);
     Ok(())
 }

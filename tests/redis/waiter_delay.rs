@@ -11,9 +11,11 @@ use tokio::time::sleep;
 use crate::clients::wait_for_waiters;
 use crate::harness::{connect, redisson_url};
 use crate::processes::WORKER_TEST;
+use crate::slow_link::SlowLink;
 use crate::support::server::Server;
+use crate::support::time::with_timeout;
 use crate::support::worker::Worker;
-use crate::{Result, SECOND};
+use crate::{MILLI, Result, SECOND};
 
 const LEASE: Duration = Duration::from_secs(3);
 
@@ -91,5 +93,26 @@ async fn live_waiter_with_a_short_lease_is_never_evicted() -> Result {
     assert_eq!(server.command_calls(&["rpush"]), 1);
     guard.unlock().await?;
     waiter.await??.unlock().await?;
+    Ok(())
+}
+
+/// The round trip is longer than the short handoff lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn distant_waiter_is_not_starved() -> Result {
+    let server = Server::start();
+    let link = SlowLink::to(server.port());
+    let distant = Client::connect(link.url()).lease(1500 * MILLI).await?;
+    link.set_round_trip(750 * MILLI);
+    let nearby = connect(with_lease(server.url())).await;
+    for _ in 0..3 {
+        let lock = nearby.fair_lock("a");
+        tokio::spawn(async move {
+            loop {
+                let _guard = lock.lock().await;
+                sleep(5 * MILLI).await;
+            }
+        });
+    }
+    let _guard = with_timeout("the lock", distant.lock("a").lock()).await?;
     Ok(())
 }

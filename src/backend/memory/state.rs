@@ -264,7 +264,7 @@ impl LockState {
             if head.events.is_closed() {
                 continue;
             }
-            head.request.lease = head.request.waiter_timeout;
+            head.request.lease = head.request.waiter_timeout.min(head.request.lease);
             let grant = self.grant(&head);
             is_contended = grant.is_contended;
             granted.push((head, grant));

@@ -341,6 +341,8 @@ impl Supervisor {
                     return timed_out;
                 }
                 raw.set_round_trip_time(sent_at.elapsed().min(config.policy.response_timeout / 2));
+                // The listener has seen a disconnect, and expects a new socket.
+                raw.reset_subscriptions();
                 self.publish_socket(socket);
                 self.probe_requested.notify_one();
                 continue;
@@ -383,12 +385,18 @@ async fn is_only_slow(
     overdue_hello: impl Future<Output = Result<Vec<String>>>,
     sent_at: Instant,
 ) -> bool {
+    let reconnect = async {
+        let mut backoff = config.policy.backoff();
+        while RawConnection::connect(config, &[]).await.is_err() {
+            sleep(backoff.next_delay()).await;
+        }
+    };
     tokio::select! {
         biased;
         reply = overdue_hello => {
             reply.is_ok_and(|hello| handshake::check_server(config, &hello).is_ok())
         }
         () = sleep_until(sent_at + config.policy.response_timeout) => false,
-        Ok(_) = RawConnection::connect(config, &[]) => false,
+        () = reconnect => false,
     }
 }

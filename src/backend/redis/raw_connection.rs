@@ -1,15 +1,17 @@
 //! One socket to one server. When it fails, it is replaced rather than repaired.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::config::{Address, ServerConfig};
+use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
 use super::driver::{Driver, Subscription};
 use super::error::{UNSUPPORTED_VERSION, classify, error_code};
 use crate::protocol::{BackendError, Result};
+use crate::runtime::send_now;
 use crate::sync::MutexExt;
 
 /// Extra time to read a reply that arrived while this process was busy or paused.
@@ -22,6 +24,8 @@ pub struct RawConnection {
     driver: Driver,
     response_timeout: Duration,
     round_trip: Mutex<Duration>,
+    /// The subscriptions made after connecting.
+    added_channels: Mutex<BTreeSet<String>>,
     last_reply_at: Mutex<Instant>,
     last_wait: tokio::sync::Mutex<WaitResult>,
 }
@@ -49,6 +53,7 @@ impl RawConnection {
             driver,
             response_timeout: config.response_timeout,
             round_trip: Mutex::default(),
+            added_channels: Mutex::default(),
             last_reply_at: Mutex::new(now),
             last_wait: tokio::sync::Mutex::new(WaitResult {
                 sent_at: now,
@@ -69,6 +74,7 @@ impl RawConnection {
 
     /// Sends a command on the first poll, and waits for its reply without a timeout.
     pub async fn send(&self, command: &[&str]) -> Result<Vec<String>> {
+        self.track_subscriptions(command);
         let reply = self.driver.send(command).await.map_err(|text| {
             // Reconnecting reloads the scripts, and may reach the new primary.
             if matches!(error_code(&text), "NOSCRIPT" | "READONLY") {
@@ -78,6 +84,32 @@ impl RawConnection {
         })?;
         *self.last_reply_at.lock_unpoisoned() = Instant::now();
         Ok(reply)
+    }
+
+    fn track_subscriptions(&self, command: &[&str]) {
+        if let [name @ ("SUBSCRIBE" | "UNSUBSCRIBE"), channels @ ..] = command {
+            let mut added = self.added_channels.lock_unpoisoned();
+            for &channel in channels {
+                match *name {
+                    "SUBSCRIBE" => added.insert(channel.to_owned()),
+                    _ => added.remove(channel),
+                };
+            }
+        }
+    }
+
+    /// Returns to the subscriptions of a new connection, ahead of any later command.
+    pub fn reset_subscriptions(self: &Arc<Self>) {
+        let channels = std::mem::take(&mut *self.added_channels.lock_unpoisoned());
+        if channels.is_empty() {
+            return;
+        }
+        let connection = self.clone();
+        send_now(async move {
+            let mut command = vec!["UNSUBSCRIBE"];
+            command.extend(channels.iter().map(String::as_str));
+            timeout(CONNECT_TIMEOUT, connection.send(&command)).await
+        });
     }
 
     /// Waits for `request`, or returns `None` once the server has stopped replying.

@@ -143,6 +143,7 @@ impl RedissonBackend {
             owner,
             &lease,
             CLIENT_CHANNEL_PREFIX,
+            if request.is_relaxed { "relaxed" } else { "" },
         ];
         let text = match self.eval(self.keys.declared_by(request), &args).await {
             Err(BackendError::Permanent(message)) if message.contains(": KIND ") => {
@@ -169,6 +170,10 @@ impl Backend for RedissonBackend {
 
     fn is_connected(&self) -> bool {
         self.connection.is_connected()
+    }
+
+    fn prefers_relaxed_rechecks(&self) -> bool {
+        true
     }
 
     fn probe(&self) {

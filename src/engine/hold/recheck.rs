@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Hold, Wait};
 use crate::engine::waiters::RECHECK_INTERVAL;
-use crate::protocol::{RELAXED_RECHECK_INTERVAL, Request};
+use crate::protocol::{HANDOFF_LEASE, RELAXED_RECHECK_INTERVAL, Request};
 
 /// How long a ticket relies on the rechecks of older tickets. Only its own request restores its
 /// queue entry after the backend has lost its data.
@@ -37,10 +37,11 @@ const MIN_LEASE_TO_RELAX: Duration = Duration::from_secs(30);
 
 impl Hold {
     /// Decides when to recheck after the next request. Returns that request if it is a relaxed one.
-    pub(super) fn choose_recheck_pace(&self) -> Option<Box<Request>> {
+    pub(super) fn choose_recheck_pace(&self, deadline: Instant) -> Option<Box<Request>> {
         let request = &self.ticket.request;
         let is_relaxed = self.session.awaited_names.load(Relaxed) > MAX_NAMES_AT_FULL_RATE
             && request.lease >= MIN_LEASE_TO_RELAX
+            && Instant::now() + RELAXED_RECHECK_INTERVAL < deadline
             && self.session.backend.prefers_relaxed_rechecks();
         self.ticket.is_relaxed.store(is_relaxed, Relaxed);
         is_relaxed.then(|| {
@@ -51,11 +52,30 @@ impl Hold {
         })
     }
 
+    /// Returns whether the backend evicted this waiter because of the round-trip time, and would
+    /// keep doing so.
+    pub(super) fn is_too_slow_for_short_timeouts(&self, sent_at: Instant) -> bool {
+        let request = &self.ticket.request;
+        request.has_short_timeouts()
+            && self.ticket.was_revoked.load(Relaxed)
+            && sent_at.elapsed() > request.waiter_timeout / 2
+    }
+
+    /// Replaces the ticket, because all requests of one ticket must have the same terms.
+    pub(super) fn restart_with_default_timeouts(&mut self) {
+        let ticket = self.session.register_with(|ticket| Request {
+            ticket,
+            waiter_timeout: HANDOFF_LEASE,
+            ..self.ticket.request.clone()
+        });
+        *self = Self::new(self.session.clone(), ticket);
+    }
+
     fn recheck_interval(&self) -> Duration {
         let request = &self.ticket.request;
         if self.ticket.is_relaxed.load(Relaxed) {
             RELAXED_RECHECK_INTERVAL
-        } else if request.has_short_timeouts() {
+        } else if request.lease < 3 * HANDOFF_LEASE {
             request.handoff_lease() / 10
         } else {
             RECHECK_INTERVAL

@@ -95,7 +95,7 @@ impl Hold {
             } else {
                 wait.attempt
             };
-            self.send(operation)?;
+            self.send(operation, wait.deadline)?;
             let mut reply = self.receive().await;
             if let Ok(Reply::Granted(_)) = reply {
                 if let Some(token) = self.begin_use() {
@@ -109,6 +109,9 @@ impl Hold {
             wait.waiters.record(attempted_at, &reply);
 
             match reply {
+                Ok(Reply::Queued { .. }) if self.is_too_slow_for_short_timeouts(attempted_at) => {
+                    self.restart_with_default_timeouts();
+                }
                 Ok(Reply::Queued { position }) => {
                     is_queued = true;
                     last_position = position;
@@ -143,7 +146,7 @@ impl Hold {
     }
 
     /// Sends a request, unless a cancelled task left one in flight that can still be trusted.
-    fn send(&mut self, operation: Operation) -> Result<(), LockError> {
+    fn send(&mut self, operation: Operation, deadline: Instant) -> Result<(), LockError> {
         self.queued_at = None;
         let ticket = self.ticket.clone();
         let runtime = Handle::current().id();
@@ -153,7 +156,7 @@ impl Hold {
         if self.in_flight().is_none() {
             let backend = self.session.backend.clone();
             let sent_at = ticket.now();
-            let relaxed = self.choose_recheck_pace();
+            let relaxed = self.choose_recheck_pace(deadline);
             let reply = self.session.send(Box::pin(async move {
                 backend
                     .call(operation, relaxed.as_deref().unwrap_or(&ticket.request))

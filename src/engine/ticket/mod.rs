@@ -45,6 +45,8 @@ pub struct Ticket {
     pub is_renewing: AtomicBool,
     /// The waiter has announced a long recheck interval.
     pub is_relaxed: AtomicBool,
+    /// The backend has dropped the ticket at least once.
+    pub was_revoked: AtomicBool,
     /// The highest fencing token issued to a task. Tokens are positive, so it starts at zero.
     pub last_token: AtomicI64,
     /// How many independent releases were sent. Retries do not count.
@@ -67,6 +69,7 @@ impl Ticket {
             keep_requested: AtomicBool::new(false),
             is_renewing: AtomicBool::new(false),
             is_relaxed: AtomicBool::new(false),
+            was_revoked: AtomicBool::new(false),
             last_token: AtomicI64::new(0),
             clock,
             changed: Notify::new(),
@@ -98,7 +101,11 @@ impl Ticket {
                 // A later reply proves nothing: a handoff may have come and expired in between, and
                 // its event may still arrive.
                 Phase::Waiting { lease_start }
-                    if now < expiry(*lease_start, self.request.waiter_timeout) =>
+                    if now
+                        < expiry(
+                            *lease_start,
+                            self.request.waiter_timeout.min(self.request.lease),
+                        ) =>
                 {
                     *lease_start = sent_at;
                 }

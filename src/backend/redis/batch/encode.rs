@@ -51,6 +51,7 @@ impl Item<'_> {
             && ours.permits == theirs.permits
             && ours.limit == theirs.limit
             && ours.lease == theirs.lease
+            && ours.has_short_timeouts() == theirs.has_short_timeouts()
             && ours.owner == theirs.owner
             && &*ours.ticket != GROUP_SEPARATOR
     }

@@ -29,7 +29,10 @@ impl NameTokens {
     }
 
     pub fn insert_unless_inherited(&mut self, name: &str, token: i64) {
-        self.0.entry(name.to_owned()).or_insert(token.to_string());
+        let inherited = self.0.get(name).and_then(|text| text.parse().ok());
+        // A larger one belongs to the same name on another backend.
+        let token = token.min(inherited.unwrap_or(token));
+        self.0.insert(name.to_owned(), token.to_string());
     }
 
     pub fn export(&self, command: &mut Command) {
