@@ -45,6 +45,11 @@ BEGIN
     END LOOP;
 END $$;
 
+-- `GRANT ... ON ALL FUNCTIONS`, which is enough for version 1, omits procedures. These run with the
+-- caller's privileges and depend on the functions, so making them public gives no further access.
+GRANT EXECUTE ON PROCEDURE
+    lockwright.batch_v2, lockwright.sweep_v2, lockwright.restart_read_committed_v2 TO PUBLIC;
+
 -- Version 1 recorded no heartbeats. Without one, current waiters would lose their positions.
 -- The margin covers what `postdate_heartbeats_v2` would add.
 UPDATE lockwright.ticket SET since = clock_timestamp() + interval '3 s'

@@ -129,3 +129,26 @@ async fn foreign_tables_are_never_used_or_changed() -> Result {
     }
     Ok(())
 }
+
+/// `ON ALL FUNCTIONS`, which is enough for version 1, does not cover procedures.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn v1_grants_are_enough_for_a_role_added_after_the_upgrade() -> Result {
+    let database = Database::with_v1().await?;
+    database.client().await?;
+    database
+        .execute(
+            "CREATE ROLE added LOGIN;
+            ALTER ROLE added SET default_transaction_isolation = serializable;
+            GRANT USAGE ON SCHEMA lockwright TO added;
+            GRANT ALL ON ALL TABLES IN SCHEMA lockwright TO added;
+            GRANT ALL ON ALL SEQUENCES IN SCHEMA lockwright TO added",
+        )
+        .await?;
+    let connect = || lockwright::Client::connect(database.url_as("added"));
+    assert!(connect().await.is_err_and(|error| !error.is_retryable()));
+
+    database
+        .execute("GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA lockwright TO added")
+        .await?;
+    Ok(connect().await?.lock("a").await?.unlock().await?)
+}
