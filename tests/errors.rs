@@ -116,6 +116,16 @@ async fn invalid_url_or_option() {
         "memory://name/sesame",
         "postgres://HOST",
         "postgres://HOST/d?replicas=1",
+        "postgres://HOST/d?sesame=1",
+        "postgres://HOST/d?sslmode=sesame",
+        "postgres://HOST/d?channel_binding=sesame",
+        "postgres://HOST/d?target_session_attrs=sesame",
+        "postgres://HOST/d?connect_timeout=sesame",
+        "postgres://HOST/d?sslmode=disable&ssl=true",
+        "postgres://HOST/d?sslmode=verify-full&skip_verify=true",
+        "postgres://HOST/d?sslmode=verify-ca",
+        "postgres://HOST/d?sslcert=sesame",
+        "postgres://HOST/d?sslrootcert=/dev/null",
         "etcd://:sesame@HOST",
         "etcd://open|sesame",
         "etcd://HOST/sesame",
@@ -229,6 +239,7 @@ async fn refused_at_connect() {
         format!("{tls_url}?ca={}", ca.path("ca.pem").display()),
         tls_url,
         format!("postgres://app@{}/postgres", loopback(postgres.port())),
+        postgres.url() + "?sslmode=require",
     ];
     let mut errors = join_all(urls.map(connect_error)).await;
     let retaining = Client::connect(format!("redisson://{address}")).keep_free();

@@ -175,6 +175,15 @@ impl Url {
 
     /// Fails if any option has not been consumed.
     pub fn reject_unused_options(&self) -> Result<(), ConnectError> {
+        self.reject_unused_options_expecting(
+            "lease, unavailable_after, namespace, name, db, replicas, ca, cert, key, tls_name, \
+             skip_verify, polling, token_scale, acl, jute_maxbuffer, \
+             sentinel_user or sentinel_password",
+        )
+    }
+
+    /// Like [`Url::reject_unused_options`], with the backend's own list of options in the error.
+    pub fn reject_unused_options_expecting(&self, expected: &str) -> Result<(), ConnectError> {
         let Some(QueryOption { position, name, .. }) = self.options.first() else {
             return Ok(());
         };
@@ -185,10 +194,7 @@ impl Url {
         }
         Err(ConnectError::invalid(format!(
             "URL option number {position} is unknown, repeated or not valid for this scheme: \
-             expected lease, \
-             unavailable_after, namespace, name, db, replicas, ca, cert, key, tls_name, \
-             skip_verify, polling, token_scale, acl, jute_maxbuffer, \
-             sentinel_user or sentinel_password",
+             expected {expected}",
         )))
     }
 }
