@@ -32,7 +32,7 @@ const SETTINGS: [(&str, &str); 4] = [
     ("autovacuum", "released locks bloat lockwright.ticket"),
     (
         "track_activities",
-        "blocked sessions can pile up during a stall",
+        "blocked sessions can fill a pooler during a stall",
     ),
 ];
 

@@ -46,8 +46,38 @@ pub fn classify(error: Error) -> BackendError {
     }
 }
 
+/// A failure to negotiate TLS or to authenticate.
+pub struct StartupError {
+    pub error: BackendError,
+    /// False for a wrong password, and for a server that is full or starting up. A plaintext retry
+    /// would expose the password and, if the cause had just passed, the whole session.
+    pub may_be_caused_by_tls: bool,
+}
+
+impl From<Error> for StartupError {
+    fn from(error: Error) -> Self {
+        let code = error.code().cloned();
+        let error = classify_startup(error);
+        let is_refusal = matches!(error, BackendError::Permanent(_));
+        Self {
+            error,
+            may_be_caused_by_tls: code
+                .is_none_or(|code| is_refusal && code != SqlState::INVALID_PASSWORD),
+        }
+    }
+}
+
+impl From<BackendError> for StartupError {
+    fn from(error: BackendError) -> Self {
+        Self {
+            error,
+            may_be_caused_by_tls: false,
+        }
+    }
+}
+
 /// Like [`classify`], for TLS negotiation and authentication.
-pub fn classify_startup(error: Error) -> BackendError {
+fn classify_startup(error: Error) -> BackendError {
     if let Some(db_error) = error.as_db_error() {
         let message = db_error.message();
         if *db_error.code() == SqlState::PROTOCOL_VIOLATION

@@ -117,6 +117,40 @@ async fn primary_is_found_behind_hung_hosts_and_a_standby() -> Result {
     Ok(())
 }
 
+/// A planned switchover can make the old primary read-only without closing its sessions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_leaves_a_server_that_becomes_read_only() -> Result {
+    let (old, new) = (Database::start().await?, Database::start().await?);
+    set_read_only(&new, "on").await?;
+    let [old_port, new_port] = [old.server.port(), new.server.port()];
+    let url = format!("postgres://127.0.0.1:{old_port},127.0.0.1:{new_port}/postgres");
+    let client = Client::connect(url).await?;
+
+    set_read_only(&old, "on").await?;
+    set_read_only(&new, "off").await?;
+    let _guard = client.lock("a").await?;
+    assert_eq!(new.client().await?.inspect("a").await?.len(), 1);
+    Ok(())
+}
+
+async fn set_read_only(database: &Database, value: &str) -> Result {
+    database
+        .execute(&format!(
+            "ALTER SYSTEM SET default_transaction_read_only = {value}"
+        ))
+        .await?;
+    database.execute("SELECT pg_reload_conf()").await?;
+    with_timeout("the reload", async {
+        while database
+            .value::<String>("SHOW transaction_read_only")
+            .await?
+            != value
+        {}
+        Ok(())
+    })
+    .await
+}
+
 #[track_caller]
 fn assert_refused(outcome: std::result::Result<Client, ConnectError>, reason: &str) {
     assert!(

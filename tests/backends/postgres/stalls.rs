@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockwright::Client;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::database::{Database, session};
@@ -116,4 +117,72 @@ async fn busy_pooler_loses_no_lock() -> Result {
         .unlock()
         .await?;
     Ok(guard.unlock().await?)
+}
+
+/// With `trust` authentication and no TLS, the server sends nothing before the session stalls.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn silent_startup_stall_blocks_at_most_two_sessions() -> Result {
+    let database = Database::start().await?;
+    database.client().await?;
+    // An autovacuum worker would stall too, and be counted.
+    database
+        .execute("ALTER SYSTEM SET autovacuum = off")
+        .await?;
+    database.execute("SELECT pg_reload_conf()").await?;
+    database.execute("BEGIN; LOCK pg_db_role_setting").await?;
+    let url = database.server.url() + "?sslmode=disable&connect_timeout=1&unavailable_after=60s";
+    let mut connect = Box::pin(Client::connect(url).into_future());
+    assert!(timeout(2 * LEASE, &mut connect).await.is_err());
+    let blocked: i64 = database
+        .value("SELECT count(*) FROM pg_locks WHERE NOT granted")
+        .await?;
+    assert!((1..=2).contains(&blocked), "{blocked} sessions are blocked");
+
+    database.execute("COMMIT").await?;
+    Ok(connect.await?.lock("a").await?.unlock().await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stall_without_track_activities_blocks_at_most_two_sessions() -> Result {
+    let database = Database::start().await?;
+    let url = database.server.url() + "?options=-c%20track_activities%3Doff";
+    let client = Client::connect(url).lease(LEASE).await?;
+    database.execute("BEGIN; LOCK lockwright.ticket").await?;
+    keep_requesting(&client, 2 * LEASE).await;
+    let blocked: i64 = database
+        .value("SELECT count(*) FROM pg_locks WHERE NOT granted")
+        .await?;
+    assert!((1..=2).contains(&blocked), "{blocked} sessions are blocked");
+
+    database.execute("COMMIT").await?;
+    Ok(client.lock("b").await?.unlock().await?)
+}
+
+/// The abandoned connections stay open, as they can behind a load balancer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hung_host_does_not_use_up_the_session_limit() -> Result {
+    let server = Service::postgres();
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = server.url_at(listener.local_addr()?.port())
+        + "?sslmode=disable&connect_timeout=1&unavailable_after=30s";
+    let port = server.port();
+    tokio::spawn(async move {
+        let mut hung = Vec::new();
+        while let Ok((mut client, _)) = listener.accept().await {
+            if hung.len() < 4 {
+                hung.push(client);
+                continue;
+            }
+            tokio::spawn(async move {
+                let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    });
+    Ok(Client::connect(url)
+        .await?
+        .lock("a")
+        .await?
+        .unlock()
+        .await?)
 }

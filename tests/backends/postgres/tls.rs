@@ -1,6 +1,7 @@
 //! TLS and authentication, against servers that require them.
 
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use lockwright::{Client, ConnectError};
@@ -177,5 +178,45 @@ async fn holds_survive_rotation_of_passwords_and_certificates() -> Result {
     for guard in guards {
         guard.unlock().await?;
     }
+    Ok(())
+}
+
+/// A plaintext retry would expose the password and, if it succeeded, the whole session.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_unrelated_to_tls_cause_no_plaintext_fallback() -> Result {
+    let mut database = start(&CertificateAuthority::new()).await?;
+    database.client().await?;
+    let rules = format!("{ACCESS_RULES}\nhostnossl all app 127.0.0.1/32 password");
+    database.write_file("pg_hba.conf", &rules).await?;
+    database.restart().await?;
+
+    // Only the first attempt has a stale password, so a fallback would succeed.
+    let is_stale = Arc::new(AtomicBool::new(false));
+    let provider = is_stale.clone();
+    let client = Client::connect(database.url_as("app"))
+        .password(move || {
+            if provider.swap(false, SeqCst) {
+                "stale"
+            } else {
+                "sesame"
+            }
+            .to_owned()
+        })
+        .await?;
+    is_stale.store(true, SeqCst);
+    let sessions = "FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'app'";
+    database
+        .execute(&format!(
+            "SELECT pg_terminate_backend(pid, 10000) {sessions}"
+        ))
+        .await?;
+
+    client.lock("a").await?.unlock().await?;
+    assert!(!is_stale.load(SeqCst), "the client did not reconnect");
+    assert!(
+        database
+            .value::<bool>(&format!("SELECT bool_and(ssl) {sessions}"))
+            .await?
+    );
     Ok(())
 }

@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::config::SslMode;
 
 use super::session::{Executor, Session, SessionInfo};
-use super::socket::{Socket, StalledSockets};
+use super::socket::Socket;
+use super::stalled::StalledSockets;
 use crate::backend::net;
 use crate::backend::postgres::config::Config;
 use crate::backend::postgres::encryption::Mode;
@@ -32,6 +33,7 @@ struct ServerStatus {
     installed_version: i32,
     /// The wait event of this client's statement in an earlier session, if one is still running.
     blocked_on: Option<String>,
+    tracks_activities: bool,
 }
 
 pub struct Connector {
@@ -122,6 +124,11 @@ impl Connector {
             let listen = format!("LISTEN \"{}\"", keys::channel(&self.config.client_id));
             self.step(async { executor.script(&listen).await.map_err(classify) })
                 .await?;
+            // Otherwise the next session cannot see whether this one is blocked, so its socket has
+            // to be counted like that of a stalled handshake.
+            if status.tracks_activities {
+                socket.mark_established();
+            }
             Ok::<_, BackendError>(SessionInfo {
                 schema,
                 is_direct: status.client_port == Some(socket.local_port.into()),
@@ -132,7 +139,6 @@ impl Connector {
             error = io => return Err(error),
             info = prepare => info?,
         };
-        session.socket.mark_established();
         Ok((session, info))
     }
 
@@ -149,19 +155,21 @@ impl Connector {
             Mode::Prefer => SslMode::Prefer,
             Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
         };
-        let first_error = match start(socket, ssl_mode).await {
+        let first = match start(socket, ssl_mode).await {
             Ok(session) => return Ok(session),
             Err(error) => error,
         };
         let fallback = match mode {
             Mode::Allow => SslMode::Prefer,
-            Mode::Prefer if first_socket.is_encrypted() => SslMode::Disable,
-            _ => return Err(first_error),
+            Mode::Prefer if first_socket.is_encrypted() && first.may_be_caused_by_tls => {
+                SslMode::Disable
+            }
+            _ => return Err(first.error),
         };
         let socket = Socket::connect(address, &self.stalled).await?;
         start(socket, fallback)
             .await
-            .map_err(|second_error| match (first_error, second_error) {
+            .map_err(|second| match (first.error, second.error) {
                 (BackendError::Permanent(first), BackendError::Permanent(second))
                     if first != second =>
                 {
@@ -216,7 +224,8 @@ async fn read_status(executor: &Executor) -> Result<ServerStatus> {
         "SELECT current_setting('transaction_read_only')::boolean, inet_client_port(), ({}), (
             SELECT coalesce(wait_event, 'none') FROM pg_stat_get_activity(NULL)
             WHERE starts_with(query, $1) AND pid <> pg_backend_pid() AND state = 'active'
-                AND wait_event_type IS DISTINCT FROM 'Client' LIMIT 1)",
+                AND wait_event_type IS DISTINCT FROM 'Client' LIMIT 1),
+            current_setting('track_activities')::boolean",
         schema::INSTALLED_VERSION
     );
     let row = executor.query_row(&sql, &executor.tag).await?;
@@ -225,6 +234,7 @@ async fn read_status(executor: &Executor) -> Result<ServerStatus> {
         client_port: row.try_get(1).map_err(classify)?,
         installed_version: row.try_get(2).map_err(classify)?,
         blocked_on: row.try_get(3).map_err(classify)?,
+        tracks_activities: row.try_get(4).map_err(classify)?,
     })
 }
 

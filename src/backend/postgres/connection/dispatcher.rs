@@ -54,7 +54,8 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    /// Runs until requests have been pending for `response_timeout` without any reply.
+    /// Runs until requests have been pending for `response_timeout` without any reply, or the
+    /// server stops accepting writes.
     pub async fn run(&mut self, response_timeout: Duration) -> BackendError {
         let (executor, schema) = (self.executor, self.session.info.schema);
         let mut jobs = Vec::new();
@@ -70,6 +71,9 @@ impl<'a> Dispatcher<'a> {
                 Some(sent_at) = self.in_flight.next() => {
                     self.is_suspect &= sent_at.elapsed() >= SUSPECT_AFTER;
                     self.waiting_since = Instant::now();
+                }
+                () = executor.became_read_only.notified() => {
+                    return BackendError::transient("the server has become read-only");
                 }
                 _ = self.queue.recv_many(&mut jobs, usize::MAX), if pending < PIPELINE_DEPTH => {
                     for batch in Batch::group(jobs.drain(..), schema) {

@@ -6,7 +6,8 @@
 //!
 //! * A new session carries no requests while the server is still executing one of this client's
 //!   earlier statements ([`connector`]).
-//! * A stalled handshake counts against a limit until the server closes it ([`socket`]).
+//! * A stalled handshake counts against a limit until the server closes it ([`stalled`]). So does
+//!   any abandoned session if `track_activities` is off, which hides its statements.
 //!
 //! Start at [`Supervisor::run`], which gets a [`session`] from the [`connector`] and passes it to a
 //! [`dispatcher`].
@@ -16,6 +17,7 @@ mod connector;
 mod dispatcher;
 mod session;
 mod socket;
+mod stalled;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,13 +4,15 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tokio::sync::Notify;
 use tokio_postgres::config::SslMode;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Row};
 
 use super::socket::{Socket, SocketState};
 use crate::backend::postgres::config::Config;
-use crate::backend::postgres::error::{classify, classify_startup};
+use crate::backend::postgres::error::{StartupError, classify};
 use crate::backend::postgres::events::EventSink;
 use crate::backend::postgres::keys::{self, escape, unescape};
 use crate::backend::postgres::schema::SchemaVersion;
@@ -41,7 +43,7 @@ impl Session {
         ssl_mode: SslMode,
         config: &Config,
         events: EventSink,
-    ) -> Result<Self> {
+    ) -> Result<Self, StartupError> {
         let mut startup = config.startup.clone();
         startup.ssl_mode(ssl_mode);
         if let Some(password) = &config.password {
@@ -62,10 +64,7 @@ impl Session {
         let tls = tokio_postgres::NoTls;
 
         let state = socket.state();
-        let (client, mut connection) = startup
-            .connect_raw(socket, tls)
-            .await
-            .map_err(classify_startup)?;
+        let (client, mut connection) = startup.connect_raw(socket, tls).await?;
         let io = async move {
             loop {
                 match poll_fn(|cx| connection.poll_message(cx)).await {
@@ -80,7 +79,11 @@ impl Session {
         };
         let tag = format!("/* {} */", keys::channel(&config.client_id));
         Ok(Self {
-            executor: Executor { client, tag },
+            executor: Executor {
+                client,
+                tag,
+                became_read_only: Notify::new(),
+            },
             io: Box::pin(io),
             socket: state,
         })
@@ -92,6 +95,8 @@ pub struct Executor {
     client: Client,
     /// A comment that starts every statement, and identifies the client in `pg_stat_activity`.
     pub tag: String,
+    /// Notified when a write is rejected. A switchover does not always close existing sessions.
+    pub became_read_only: Notify,
 }
 
 impl Executor {
@@ -138,6 +143,11 @@ impl Executor {
         self.client
             .query_typed(&sql, params)
             .await
+            .inspect_err(|error| {
+                if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+                    self.became_read_only.notify_one();
+                }
+            })
             .map_err(classify)
     }
 }

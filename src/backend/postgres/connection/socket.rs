@@ -1,60 +1,28 @@
-//! A TCP socket that limits how many stalled handshakes a client leaves on a server.
-//!
-//! Once the server has sent a byte, it has started a process for the connection. If the handshake
-//! is then abandoned, the socket is half-closed and counted until that process closes its end.
+//! A TCP socket that is added to [`StalledSockets`] if its handshake is abandoned.
 
-use std::collections::HashMap;
-use std::io::{self, Read};
-use std::net::{Shutdown, SocketAddr};
+use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::stalled::{Admission, StalledSockets};
 use crate::protocol::{BackendError, Result};
-use crate::sync::MutexExt;
 
-/// More than one, so that a single lost connection does not block reconnecting.
-const MAX_STALLED_PER_ADDRESS: usize = 2;
+/// The idle time before TCP keepalive checks that the peer still knows the connection.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
 
-/// When a stalled handshake stops counting. Behind a load balancer, the address may lead to a new
-/// primary while the old one still hangs.
-const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// The protocol's `SSLRequest` message.
+const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 /// The server's reply to a TLS request if it accepts.
 const TLS_ACCEPTED: u8 = b'S';
-
-#[derive(Clone, Default)]
-pub struct StalledSockets(Arc<Mutex<HashMap<SocketAddr, Vec<Stalled>>>>);
-
-struct Stalled {
-    /// In non-blocking mode.
-    stream: std::net::TcpStream,
-    since: Instant,
-}
-
-impl StalledSockets {
-    fn count(&self, address: SocketAddr) -> usize {
-        let mut addresses = self.0.lock_unpoisoned();
-        addresses.retain(|_, sockets| {
-            sockets.retain(|socket| socket.since.elapsed() < FORGET_AFTER && socket.is_open());
-            !sockets.is_empty()
-        });
-        addresses.get(&address).map_or(0, Vec::len)
-    }
-}
-
-impl Stalled {
-    fn is_open(&self) -> bool {
-        const MAX_UNREAD_BYTES: u64 = 1 << 16;
-        io::copy(&mut (&self.stream).take(MAX_UNREAD_BYTES), &mut io::sink())
-            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    }
-}
 
 /// What is known about a socket that the driver owns.
 #[derive(Default)]
@@ -84,14 +52,21 @@ pub struct Socket {
 
 impl Socket {
     pub async fn connect(address: SocketAddr, stalled: &StalledSockets) -> Result<Self> {
-        if stalled.count(address) >= MAX_STALLED_PER_ADDRESS {
-            return Err(BackendError::transient(
-                "earlier connections are still stalled on the server",
-            ));
-        }
         let failed =
             |error| BackendError::Transient(format!("error connecting to server: {error}"));
+        match stalled.admission(address) {
+            Admission::Allowed => {}
+            Admission::IfResponsive => probe(address).await.map_err(failed)?,
+            Admission::Denied => {
+                return Err(BackendError::transient(
+                    "earlier connections are still stalled on the server",
+                ));
+            }
+        }
         let stream = TcpStream::connect(address).await.map_err(failed)?;
+        SockRef::from(&stream)
+            .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER))
+            .map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let state = SocketState {
             local_port: stream.local_addr().map_err(failed)?.port(),
@@ -118,18 +93,20 @@ impl Socket {
     }
 }
 
+/// Waits for the reply to a TLS request, which the server sends without starting a session.
+async fn probe(address: SocketAddr) -> io::Result<()> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(&TLS_REQUEST).await?;
+    stream.read_u8().await.map(drop)
+}
+
 impl Drop for Socket {
     fn drop(&mut self) {
-        if self.state.first_byte.get().is_some()
-            && !self.state.is_established.load(Relaxed)
-            && let Some(Ok(stream)) = self.stream.take().map(TcpStream::into_std)
-            && stream.shutdown(Shutdown::Write).is_ok()
-        {
-            let mut addresses = self.stalled.0.lock_unpoisoned();
-            addresses.entry(self.address).or_default().push(Stalled {
-                stream,
-                since: Instant::now(),
-            });
+        if self.state.is_established.load(Relaxed) {
+            self.stalled.clear(self.address);
+        } else if let Some(Ok(stream)) = self.stream.take().map(TcpStream::into_std) {
+            let has_replied = self.state.first_byte.get().is_some();
+            self.stalled.add(self.address, stream, has_replied);
         }
     }
 }
