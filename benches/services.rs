@@ -5,29 +5,39 @@
 //! cargo bench --all-features --bench services -- postgres
 //! ```
 //!
+//! lockwright and the baseline take turns on one server, so drift affects both alike. Each result is
+//! a median over those rounds. The servers keep their data in memory, where flushes are nearly free.
+//!
 //! The etcd baseline needs Go. The Curator and Redisson baselines need Java and Maven.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
+use baselines::Baseline;
+use futures_util::future::{join_all, try_join_all};
 use lockwright::Client;
 use measure::throughput;
 use support::service::Service;
-use support::worker::Worker;
-use tokio_postgres::NoTls;
 
+mod baselines;
 mod measure;
 #[path = "../tests/support/mod.rs"]
 mod support;
 
-const ROUND: Duration = Duration::from_secs(2);
+const ROUND: Duration = Duration::from_secs(1);
+
+/// A JVM is warm after this many consecutive rounds without a significant new best rate.
+const STABLE_ROUNDS: usize = 5;
+const SIGNIFICANT_GAIN: f64 = 1.05;
+const MAX_WARM_UP: Duration = Duration::from_secs(36);
 
 /// Tasks that compete for one lock, with an empty critical section.
+#[derive(Clone, Copy)]
 struct Workload {
     title: &'static str,
     clients: usize,
     /// Per client.
     tasks: usize,
+    rounds: usize,
 }
 
 const WORKLOADS: [Workload; 3] = [
@@ -35,16 +45,19 @@ const WORKLOADS: [Workload; 3] = [
         title: "uncontended",
         clients: 1,
         tasks: 1,
+        rounds: 5,
     },
     Workload {
         title: "contended, 2 clients",
         clients: 2,
         tasks: 1,
+        rounds: 3,
     },
     Workload {
         title: "contended, 4 clients x 32 tasks",
         clients: 4,
         tasks: 32,
+        rounds: 3,
     },
 ];
 
@@ -57,122 +70,122 @@ async fn main() -> Result {
         .find(|arg| !arg.starts_with('-'))
         .unwrap_or_default();
     println!(
-        "{:46}{:>12}{:>12}",
-        "acquisitions per second", "lockwright", "baseline"
+        "{:44}{:>11}{:>10}{:>8}  range",
+        "acquisitions per second", "lockwright", "baseline", "ratio"
     );
-    for name in ["postgres", "etcd", "zookeeper", "redisson"] {
+    for name in ["postgres", "mysql", "etcd", "zookeeper", "redisson"] {
         if !name.contains(&filter) {
             continue;
         }
-        let server = match name {
-            "etcd" => Service::etcd(),
-            "zookeeper" => Service::zookeeper(),
-            "redisson" => Service::redisson(),
-            _ => Service::postgres(),
+        let (server, baseline) = match name {
+            "postgres" => (Service::postgres(), Baseline::AdvisoryLocks),
+            "mysql" => (Service::mysql(), Baseline::GetLock),
+            "etcd" => (Service::etcd(), Baseline::go_mutex()?),
+            "zookeeper" => (Service::zookeeper(), Baseline::curator()),
+            _ => (Service::redisson(), Baseline::redisson()?),
         };
-        for Workload {
-            title,
-            clients,
-            tasks,
-        } in WORKLOADS
-        {
-            let locks =
-                try_join_all((0..clients).map(async |_| Client::connect(server.url()).await))
-                    .await?;
-            let rate = throughput(ROUND, clients * tasks, async |task| {
-                Ok(locks[task % clients].lock("a").await?.unlock().await?)
-            });
-            let rate = rate.await;
-            let baseline = match name {
-                "etcd" => go_mutex(&server, clients, tasks)?,
-                "zookeeper" => curator(&server, clients, tasks).await?,
-                "redisson" => redisson(&server, clients, clients * tasks)?,
-                _ => advisory_locks(&server, clients * tasks).await?,
-            };
-            println!(
-                "{:46}{rate:>12.0}{baseline:>12.0}",
-                format!("{name}: {title}")
-            );
+        let mut comparison = Comparison {
+            name,
+            server,
+            baseline,
+        };
+        if comparison.baseline.uses_jvm() {
+            comparison.warm_up().await?;
+        }
+        for workload in WORKLOADS {
+            comparison.report(workload).await?;
         }
     }
     Ok(())
 }
 
-/// Measures advisory locks. A waiter blocks its connection, so each task needs its own.
-async fn advisory_locks(server: &Service, tasks: usize) -> Result<f64> {
-    let connect = async |_| {
-        let (client, connection) = tokio_postgres::connect(&server.url(), NoTls).await?;
-        tokio::spawn(connection);
-        anyhow::Ok(client)
-    };
-    let clients = try_join_all((0..tasks).map(connect)).await?;
-    let section = async |task: usize| {
-        clients[task]
-            .batch_execute("SELECT pg_advisory_lock(1)")
-            .await?;
-        Ok(clients[task]
-            .batch_execute("SELECT pg_advisory_unlock(1)")
-            .await?)
-    };
-    Ok(throughput(ROUND, tasks, section).await)
+struct Comparison {
+    name: &'static str,
+    server: Service,
+    baseline: Baseline,
 }
 
-/// Measures Go's `concurrency.Mutex` in a child process.
-fn go_mutex(server: &Service, clients: usize, tasks: usize) -> Result<f64> {
-    let [port, clients, tasks, seconds] = [
-        server.port().to_string(),
-        clients.to_string(),
-        tasks.to_string(),
-        ROUND.as_secs().to_string(),
-    ];
-    let mut go = std::process::Command::new("go");
-    go.args([
-        "run",
-        ".",
-        &format!("127.0.0.1:{port}"),
-        &clients,
-        &tasks,
-        &seconds,
-    ])
-    .current_dir("benches/etcd");
-    Ok(String::from_utf8(go.output()?.stdout)?.trim().parse()?)
+/// Acquisitions per second in one round.
+#[derive(Default)]
+struct Rates {
+    lockwright: f64,
+    baseline: f64,
 }
 
-/// Measures Curator's `InterProcessMutex` in a child process.
-async fn curator(server: &Service, clients: usize, tasks: usize) -> Result<f64> {
-    let numbers = [
-        server.port().into(),
-        clients,
-        tasks,
-        ROUND.as_millis() as usize,
-    ]
-    .map(|number| number.to_string());
-    let mut java = Worker::java(
-        "Curator",
-        &[
-            &format!("127.0.0.1:{}", numbers[0]),
-            &numbers[1],
-            &numbers[2],
-            &numbers[3],
-        ],
-    );
-    Ok(java.wait_for("measured").await.parse()?)
-}
+impl Comparison {
+    /// Runs both sides, because they exercise different code in a ZooKeeper server.
+    async fn warm_up(&mut self) -> Result {
+        let started = Instant::now();
+        let [uncontended, contended, _] = WORKLOADS;
+        self.round(contended).await?;
+        let mut best = Rates::default();
+        let mut stable_rounds = 0;
+        while stable_rounds < STABLE_ROUNDS && started.elapsed() < MAX_WARM_UP {
+            let rates = self.round(uncontended).await?;
+            if rates.lockwright > best.lockwright * SIGNIFICANT_GAIN
+                || rates.baseline > best.baseline * SIGNIFICANT_GAIN
+            {
+                best.lockwright = best.lockwright.max(rates.lockwright);
+                best.baseline = best.baseline.max(rates.baseline);
+                stable_rounds = 0;
+            } else {
+                stable_rounds += 1;
+            }
+        }
+        let state = if stable_rounds == STABLE_ROUNDS {
+            "stable"
+        } else {
+            "NOT yet stable"
+        };
+        println!(
+            "{}: {state} after a warm-up of {:.0?}",
+            self.name,
+            started.elapsed()
+        );
+        Ok(())
+    }
 
-/// Measures Redisson with the runner in `benches/compare`. Two of the three rounds warm up the JVM.
-/// Each round uses a new name, because an interrupted thread may leave its lock held.
-fn redisson(server: &Service, clients: usize, tasks: usize) -> Result<f64> {
-    let request = format!(
-        "redisson {} {clients} {tasks} {} {tasks}-",
-        server.port(),
-        ROUND.as_millis()
-    );
-    let run = format!(
-        "mvn -q dependency:copy-dependencies >&2 && echo {request}1 {request}2 {request}3 |
-        java -cp 'target/dependency/*' Compare.java | cut -d' ' -f1"
-    );
-    let mut shell = std::process::Command::new("sh");
-    shell.args(["-c", &run]).current_dir("benches/compare/java");
-    let rounds = String::from_utf8(shell.output()?.stdout)?;
-    Ok(rounds.lines().last().unwrap_or_default().parse()?)
+    async fn report(&mut self, workload: Workload) -> Result {
+        let mut rounds = Vec::new();
+        for _ in 0..workload.rounds {
+            rounds.push(self.round(workload).await?);
+        }
+        let sorted = |value: fn(&Rates) -> f64| {
+            let mut values: Vec<_> = rounds.iter().map(value).collect();
+            values.sort_by(f64::total_cmp);
+            values
+        };
+        let ratios = sorted(|rates| rates.lockwright / rates.baseline);
+        let median = rounds.len() / 2;
+        println!(
+            "{:44}{:>11.0}{:>10.0}{:>8.2}  {:.2} to {:.2}",
+            format!("{}: {}", self.name, workload.title),
+            sorted(|rates| rates.lockwright)[median],
+            sorted(|rates| rates.baseline)[median],
+            ratios[median],
+            ratios[0],
+            ratios[rounds.len() - 1],
+        );
+        Ok(())
+    }
+
+    async fn round(&mut self, workload: Workload) -> Result<Rates> {
+        let connect = async |_| Client::connect(self.server.url()).await;
+        let clients = try_join_all((0..workload.clients).map(connect)).await?;
+        let cycle = async |task: usize| {
+            Ok(clients[task % clients.len()]
+                .lock("a")
+                .await?
+                .unlock()
+                .await?)
+        };
+        let lockwright = throughput(ROUND, workload.clients * workload.tasks, cycle).await;
+        join_all(clients.iter().map(Client::close)).await;
+        drop(clients);
+        let baseline = self.baseline.measure(&self.server, workload).await?;
+        Ok(Rates {
+            lockwright,
+            baseline,
+        })
+    }
 }

@@ -47,7 +47,8 @@ func main() {
 			}()
 		}
 	}
+	started := time.Now()
 	close(ready)
 	all.Wait()
-	fmt.Println(count.Load() / int64(number(4)))
+	fmt.Println(float64(count.Load()) / time.Since(started).Seconds())
 }

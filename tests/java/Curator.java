@@ -4,9 +4,9 @@ import java.io.PrintWriter;
 import java.net.Socket;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Scanner;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.LongAdder;
-import java.util.stream.Stream;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessLock;
@@ -15,14 +15,16 @@ import org.apache.curator.framework.recipes.locks.InterProcessReadWriteLock;
 import org.apache.curator.retry.RetryForever;
 
 /**
- * Locks of Apache Curator. `ADDRESS CLIENTS TASKS MILLIS` measures them. `ADDRESS SESSION RESOURCE` hears orders: `KIND PATH`
+ * Locks of Apache Curator. Without arguments, each input line `ADDRESS CLIENTS TASKS MILLIS` measures them.
+ * `ADDRESS SESSION RESOURCE` hears orders: `KIND PATH`
  * locks, `KIND PATH SECTIONS` works so often under the lock, and `unlock` gives back.
  */
 public class Curator {
     public static void main(String[] args) throws Exception {
-        if (args.length == 4) {
-            int[] numbers = Stream.of(args).skip(1).mapToInt(Integer::parseInt).toArray();
-            say("measured " + measure(args[0], numbers[0], numbers[1], numbers[2]));
+        if (args.length == 0) {
+            for (Scanner rounds = new Scanner(System.in); rounds.hasNext(); ) {
+                say("measured " + measure(rounds.next(), rounds.nextInt(), rounds.nextInt(), rounds.nextInt()));
+            }
             return;
         }
         int session = Integer.parseInt(args[1]);

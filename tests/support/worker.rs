@@ -35,6 +35,11 @@ impl Worker {
 
     /// Runs a program from `tests/java` that speaks the same line protocol.
     pub fn java(program: &str, args: &[&str]) -> Self {
+        // The JVM starts faster without its optimizing compiler.
+        Self::java_with_options(&["-XX:TieredStopAtLevel=1"], program, args)
+    }
+
+    pub fn java_with_options(jvm_options: &[&str], program: &str, args: &[&str]) -> Self {
         const JAVA_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/java");
         static CLASSPATH: LazyLock<String> = LazyLock::new(|| {
             let classpath_file = std::env::current_exe()
@@ -62,17 +67,14 @@ impl Worker {
             std::fs::read_to_string(classpath_file).expect("read the classpath file")
         });
         let mut command = Command::new("java");
-        command.args([
-            "-XX:TieredStopAtLevel=1",
-            "-Dslf4j.internal.verbosity=ERROR",
-            "-cp",
-            &CLASSPATH,
-        ]);
+        command
+            .args(jvm_options)
+            .args(["-Dslf4j.internal.verbosity=ERROR", "-cp", &CLASSPATH]);
         command.arg(format!("{JAVA_DIR}/{program}.java")).args(args);
         Self::run(command)
     }
 
-    fn run(mut command: Command) -> Self {
+    pub fn run(mut command: Command) -> Self {
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -91,6 +93,11 @@ impl Worker {
 
     pub fn send(&mut self, line: &str) {
         writeln!(self.commands, "{line}").expect("write to the worker");
+    }
+
+    /// Returns the next line of output, or `None` if the worker has exited.
+    pub async fn next_line(&mut self) -> Option<String> {
+        self.lines.recv().await
     }
 
     /// Waits for the worker to report `event` and returns the payload. Skips earlier events.
