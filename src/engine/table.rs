@@ -43,7 +43,7 @@ pub struct LockEntry {
     pub(super) waiters: Waiters,
     table: Arc<LockTable>,
     /// Created on demand. There is rarely more than one.
-    queues: Mutex<SmallVec<[(QueueKey, Arc<LocalQueue>); 1]>>,
+    queues: Mutex<SmallVec<[KeyedQueue; 1]>>,
     owners: OnceLock<Box<Owners>>,
     /// The read hold that new readers join.
     shared_read: Mutex<Weak<Permit>>,
@@ -56,6 +56,11 @@ pub struct LockEntry {
 pub struct QueueKey {
     pub kind: Kind,
     pub lease: Duration,
+}
+
+struct KeyedQueue {
+    key: QueueKey,
+    queue: Arc<LocalQueue>,
 }
 
 impl LockTable {
@@ -101,12 +106,15 @@ impl LockEntry {
 
     pub(super) fn queue(&self, key: QueueKey) -> Arc<LocalQueue> {
         let mut queues = self.queues.lock_unpoisoned();
-        if let Some((_, queue)) = queues.iter().find(|(known, _)| *known == key) {
-            return queue.clone();
+        if let Some(known) = queues.iter().find(|known| known.key == key) {
+            return known.queue.clone();
         }
-        queues.retain(|(_, queue)| Arc::strong_count(queue) > 1);
+        queues.retain(|known| Arc::strong_count(&known.queue) > 1);
         let queue = Arc::<LocalQueue>::default();
-        queues.push((key, queue.clone()));
+        queues.push(KeyedQueue {
+            key,
+            queue: queue.clone(),
+        });
         queue
     }
 
@@ -151,7 +159,7 @@ impl LockEntry {
             // A lost guard keeps its turn until it is dropped, so the waiters move to a new queue.
             self.queues
                 .lock_unpoisoned()
-                .retain(|(_, current)| !Arc::ptr_eq(current, &queue));
+                .retain(|known| !Arc::ptr_eq(&known.queue, &queue));
             queue = self.queue(key);
         }
     }
