@@ -14,6 +14,7 @@ use crate::support::service::Service;
 use crate::support::time::with_timeout;
 
 #[test]
+#[ignore = "long: run by scripts/nightly services"]
 fn survives_faults() -> Result {
     run_fault_scenarios("mysql::survives_faults", Service::mysql)
 }
