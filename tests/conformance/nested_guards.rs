@@ -16,7 +16,7 @@ async fn blocking_work_reenters_the_lock_of_its_cancelled_caller() -> Result {
     let inner = client.clone();
     let blocking = client.lock("b").await?.with_blocking(move |_| {
         let _ = cancelled.blocking_recv();
-        report.send(block_on(inner.lock("a").try_lock()))
+        report.send(block_on(inner.lock("a").try_lock())).is_ok()
     });
     assert!(
         timeout(50 * MILLI, client.lock("a").await?.with(|_| blocking))
