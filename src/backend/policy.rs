@@ -15,6 +15,7 @@ pub struct ConnectionPolicy {
     /// How long a connection with pending requests may go without any reply before it is replaced.
     pub response_timeout: Duration,
     /// The time allowed for connecting to one host, before the next one is tried.
+    #[allow(dead_code, reason = "a build with only Redis does not read it")]
     pub connect_timeout: Duration,
     max_retry_delay: Duration,
 }

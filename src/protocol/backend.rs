@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use super::Check;
 use super::capabilities::{Capabilities, Feature};
-use super::check::Check;
 use super::error::Result;
 use super::inspect::LockInfo;
 use super::reply::{Event, Reply};
@@ -107,6 +107,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Checks the server's version, durability settings and permissions. Redis servers are checked
     /// from their [`server_info`](Self::server_info) instead.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     async fn diagnose(&self) -> Result<Vec<Check>> {
         Ok(Vec::new())
     }
