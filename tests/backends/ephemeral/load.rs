@@ -12,6 +12,10 @@ use crate::{MILLI, Result};
 
 /// Covers two rechecks of every waiter.
 const IDLE_WINDOW: Duration = Duration::from_secs(3);
+/// Together they outlast the longest recheck interval, so periodic bursts cannot pass.
+const CONSECUTIVE_IDLE_WINDOWS: usize = 4;
+/// Allows for heartbeats and ten position reads a second, regardless of the number of waiters.
+const IDLE_REQUESTS_PER_SECOND: u64 = 30;
 
 /// Returns the median increase of `counter` per uncontended lock, without and with an owner.
 /// The median ignores heartbeats and the watch of a delayed holder.
@@ -58,7 +62,7 @@ impl Target {
 }
 
 /// Queues `count` waiters per target on a client with the default lease, whose requests `requests`
-/// counts. Asserts less than one request per second for every ten waiters, and that they wake up.
+/// counts. Asserts that the request rate falls and stays low, and that the waiters wake up.
 pub async fn assert_idle_waiters_are_quiet(
     url: &str,
     targets: &[Target],
@@ -86,6 +90,7 @@ pub async fn assert_idle_waiters_are_quiet(
         }
     }
     let total = waiters.len();
+    let spawned_at = Instant::now();
     let settle = async {
         while holder
             .inspect("*")
@@ -97,15 +102,20 @@ pub async fn assert_idle_waiters_are_quiet(
         {
             sleep(500 * MILLI).await;
         }
-        loop {
+        println!("{total} waiters queued after {:.1?}", spawned_at.elapsed());
+        let mut idle_windows = 0;
+        while idle_windows < CONSECUTIVE_IDLE_WINDOWS {
             let (started, before) = (Instant::now(), requests()?);
             sleep(IDLE_WINDOW).await;
             let rate = (requests()? - before) / started.elapsed().as_secs();
             println!("{count} waiters each for {targets:?}: {rate} requests per second");
-            if rate < total as u64 / 10 {
-                return anyhow::Ok(());
+            if rate < IDLE_REQUESTS_PER_SECOND {
+                idle_windows += 1;
+            } else {
+                idle_windows = 0;
             }
         }
+        anyhow::Ok(())
     };
     tokio::select! {
         settled = timeout(2 * TEST_TIMEOUT + 50 * MILLI * count as u32, settle) => settled??,
