@@ -177,7 +177,7 @@ impl Url {
     pub fn reject_unused_options(&self) -> Result<(), ConnectError> {
         self.reject_unused_options_expecting(
             "lease, unavailable_after, namespace, name, db, replicas, ca, cert, key, tls_name, \
-             skip_verify, polling, token_scale, acl, jute_maxbuffer, \
+             skip_verify, polling, token_scale, acl, jute_maxbuffer, max_clock_skew, \
              sentinel_user or sentinel_password",
         )
     }

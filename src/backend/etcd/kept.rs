@@ -2,8 +2,9 @@
 //!
 //! A new leader restarts every lease, which could double a `keep_for`. So a kept hold has a second
 //! key that records its end, and a client that finds it overdue deletes it. This compares the
-//! clocks of two clients, so it applies only if the Raft term has changed. Otherwise the lease is
-//! accurate and decides alone.
+//! clocks of two clients, and a wrong clock would end the hold early. So it applies only if the URL
+//! option `max_clock_skew` bounds their difference, and the Raft term has changed. Otherwise the
+//! lease decides alone.
 
 use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,8 +14,6 @@ use super::keys::Keys;
 use super::proto::ResponseHeader;
 use crate::backend::ephemeral::Queue;
 use crate::protocol::Result;
-
-const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// Stored as `<Unix time in milliseconds> <Raft term>`.
 pub struct Deadline {
@@ -42,8 +41,8 @@ impl Deadline {
         })
     }
 
-    fn is_overdue(&self, raft_term: u64) -> bool {
-        raft_term != self.raft_term && unix_time() > self.since_epoch + CLOCK_SKEW_ALLOWANCE
+    fn is_overdue(&self, raft_term: u64, max_clock_skew: Duration) -> bool {
+        raft_term != self.raft_term && unix_time() > self.since_epoch + max_clock_skew
     }
 }
 
@@ -53,6 +52,7 @@ pub async fn delete_overdue(
     keys: &Keys,
     queue: &Queue,
     header: ResponseHeader,
+    max_clock_skew: Duration,
 ) -> Result<bool> {
     let path_by_key: HashMap<_, _> = queue
         .holders()
@@ -63,7 +63,8 @@ pub async fn delete_overdue(
     let deadline_keys = path_by_key.keys().cloned().collect();
     let mut has_deleted = false;
     for kv in connection.get_all(deadline_keys, header.revision).await? {
-        if Deadline::decode(&kv.value).is_some_and(|end| end.is_overdue(header.raft_term))
+        if Deadline::decode(&kv.value)
+            .is_some_and(|end| end.is_overdue(header.raft_term, max_clock_skew))
             && let Some(path) = path_by_key.get(&kv.key)
         {
             connection.delete(path).await?;
@@ -84,8 +85,8 @@ mod tests {
     #[test]
     fn clocks_count_only_after_an_election() {
         let past = Deadline::decode(b"1700000000000 2").unwrap();
-        assert!(!past.is_overdue(2));
-        assert!(past.is_overdue(3));
-        assert!(!Deadline::after(Duration::from_secs(60), 2).is_overdue(3));
+        assert!(!past.is_overdue(2, Duration::ZERO));
+        assert!(past.is_overdue(3, Duration::ZERO));
+        assert!(!Deadline::after(Duration::from_secs(60), 2).is_overdue(3, Duration::ZERO));
     }
 }

@@ -109,12 +109,13 @@ impl Etcd {
                 "invalid etcd host in the URL: expected a DNS name or an IP address",
             ));
         }
+        let max_clock_skew = url.take_duration("max_clock_skew")?;
         // TLS options with a plaintext scheme must fail before the password is sent.
         url.reject_unused_options()?;
         Ok(Self {
             cluster: Failover::spawn(connector, members, policy),
             lease: SessionLease::new(options.lease),
-            reader: Arc::new(Reader::new(keys.clone())),
+            reader: Arc::new(Reader::new(keys.clone(), max_clock_skew)),
             reads: SharedReads::new(),
             keys,
         })

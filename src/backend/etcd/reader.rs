@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroUsize;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use lru::LruCache;
@@ -21,13 +22,16 @@ const MAX_BULKY_LOCKS: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 pub struct Reader {
     keys: Keys,
+    /// `None` if the clocks of clients must not be compared. See `kept.rs`.
+    max_clock_skew: Option<Duration>,
     bulky_locks: Mutex<LruCache<String, ()>>,
 }
 
 impl Reader {
-    pub fn new(keys: Keys) -> Self {
+    pub fn new(keys: Keys, max_clock_skew: Option<Duration>) -> Self {
         Self {
             keys,
+            max_clock_skew,
             bulky_locks: Mutex::new(LruCache::new(MAX_BULKY_LOCKS)),
         }
     }
@@ -47,7 +51,10 @@ impl Reader {
             };
             let header = response.header.unwrap_or_default();
             let queue = self.parse_queue(lock, response);
-            if !kept::delete_overdue(connection, &self.keys, &queue, header).await? {
+            let Some(skew) = self.max_clock_skew else {
+                return Ok(queue);
+            };
+            if !kept::delete_overdue(connection, &self.keys, &queue, header, skew).await? {
                 return Ok(queue);
             }
         }

@@ -1,6 +1,6 @@
 //! Quotas, application data below a lock's name, and leases that the server changes.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use lockwright::Client;
@@ -111,9 +111,39 @@ async fn restart_does_not_stretch_keep_for() -> Result {
     tokio::time::sleep(KEEP + Duration::from_secs(1)).await;
     server.restart();
 
-    let client = Client::connect(server.url()).await?;
+    let client = Client::connect(format!("{}?max_clock_skew=1s", server.url())).await?;
     assert!(client.lock("short").try_lock().await?.is_some());
     assert!(client.lock("long").try_lock().await?.is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn skewed_clock_does_not_end_a_kept_hold() -> Result {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let server = Service::etcd();
+    let client = Client::connect(server.url()).await?;
+    client.lock("a").await?.keep_for(HOUR).await?;
+    // What a holder whose clock is two hours behind records in an earlier Raft term.
+    let deadline = format!("{} 1", (UNIX_EPOCH.elapsed()? - HOUR).as_millis());
+    let keys = run(&server, &["get", "", "--prefix", "--keys-only"])?;
+    let key = keys
+        .lines()
+        .find(|key| key.ends_with(":until"))
+        .context("a deadline")?;
+    run(&server, &["put", "--ignore-lease", key, &deadline])?;
+
+    for (options, is_ended) in [
+        ("", false),
+        ("?max_clock_skew=2h", false),
+        ("?max_clock_skew=1s", true),
+    ] {
+        let client = Client::connect(format!("{}{options}", server.url())).await?;
+        assert_eq!(
+            client.lock("a").try_lock().await?.is_some(),
+            is_ended,
+            "{options:?}"
+        );
+    }
     Ok(())
 }
 
