@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::ZooKeeper;
-use super::client::{Client, Error};
+use super::client::{Client, Error, Settings};
 use crate::backend::ephemeral::check_version;
 use crate::protocol::Check;
 
@@ -27,10 +27,7 @@ pub async fn run(zookeeper: &ZooKeeper, client: &Client) -> Vec<Check> {
                 .to_owned(),
         )],
     };
-    checks.push(session_timeout(
-        client.session.timeout,
-        zookeeper.settings.lease,
-    ));
+    checks.push(session_timeout(client.session.timeout, &zookeeper.settings));
     checks.push(access(zookeeper, client).await);
     checks
 }
@@ -56,9 +53,13 @@ fn replication(mode: &str) -> Check {
     }
 }
 
-fn session_timeout(granted: Duration, lease: Duration) -> Check {
-    if granted.as_millis() == lease.as_millis() {
-        return Check::Passed(format!("the session timeout equals the lease of {lease:?}"));
+fn session_timeout(granted: Duration, settings: &Settings) -> Check {
+    let lease = settings.lease;
+    // A server with default settings caps the session of the default lease, which is harmless.
+    if (lease.as_millis()..=settings.session_timeout().as_millis()).contains(&granted.as_millis()) {
+        return Check::Passed(format!(
+            "the session timeout is {granted:?}, for a lease of {lease:?}"
+        ));
     }
     let setting = if granted < lease {
         "maxSessionTimeout"
@@ -66,7 +67,7 @@ fn session_timeout(granted: Duration, lease: Duration) -> Check {
         "minSessionTimeout"
     };
     Check::Warning(format!(
-        "the session timeout is {granted:?} instead of the lease of {lease:?} \
+        "the session timeout is {granted:?} instead of 1.5 times the lease of {lease:?} \
          (change the lease or the server's {setting})"
     ))
 }

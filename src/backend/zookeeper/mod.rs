@@ -45,7 +45,6 @@ const CAPABILITIES: Capabilities = Capabilities {
 };
 
 const DEFAULT_PORT: u16 = 2181;
-const DEFAULT_JUTE_MAXBUFFER: usize = 0xF_FFFF;
 
 /// Opens the backend, which connects in the background.
 pub fn open(
@@ -69,7 +68,7 @@ pub fn open(
         dialer: Dialer::from_url(url, transport)?,
         credentials: Credentials::from_url(url, options)?,
         lease: options.lease,
-        max_request_bytes: take_jute_maxbuffer(url)?,
+        jute_maxbuffer: take_jute_maxbuffer(url)?,
     };
     let acl = Acl::from_url(url)?;
     // TLS options with a plaintext scheme must fail before the password is sent.
@@ -91,13 +90,13 @@ pub fn open(
     ))
 }
 
-fn take_jute_maxbuffer(url: &mut Url) -> Result<usize, ConnectError> {
+fn take_jute_maxbuffer(url: &mut Url) -> Result<Option<usize>, ConnectError> {
     match url
         .take_option("jute_maxbuffer")
         .map(|text| text.parse::<i32>())
     {
-        None => Ok(DEFAULT_JUTE_MAXBUFFER),
-        Some(Ok(bytes @ 1024..)) => Ok(bytes as usize),
+        None => Ok(None),
+        Some(Ok(bytes @ 1024..)) => Ok(Some(bytes as usize)),
         Some(_) => Err(ConnectError::invalid(
             "invalid URL option `jute_maxbuffer`: expected a number of bytes, at least 1024",
         )),
@@ -133,7 +132,7 @@ impl Coordinator for ZooKeeper {
     /// The server logs the end of a session as one record with all its paths. It cannot read back,
     /// or restart from, a record larger than twice `jute.maxbuffer`. This leaves a margin of 5 %.
     fn path_budget(&self) -> Option<usize> {
-        Some(self.settings.max_request_bytes / 10 * 19)
+        Some(self.settings.max_request_bytes() / 10 * 19)
     }
 
     async fn diagnose(&self) -> Result<Vec<Check>> {
@@ -301,7 +300,15 @@ impl Coordinator for ZooKeeper {
                 .await?;
             return Ok(false);
         };
-        match client.set_data(&path, &data, Some(version as i32)).await {
+        let write = || client.set_data(&path, &data, Some(version as i32));
+        let mut outcome = write().await;
+        if let Err(Error::TooLarge { size, .. }) = outcome
+            && self.settings.jute_maxbuffer.is_none()
+            && client.try_raise_limit(&self.settings, size).await?
+        {
+            outcome = write().await;
+        }
+        match outcome {
             Ok(_) => Ok(true),
             Err(Error::BadVersion) => Ok(false),
             Err(error) => Err(error.into()),

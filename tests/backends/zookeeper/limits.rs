@@ -2,6 +2,7 @@
 
 use lockwright::{Client, Owner};
 
+use super::server::Server;
 use crate::Result;
 use crate::clients::wait_until_no_locks;
 use crate::ephemeral::security::assert_refused;
@@ -25,7 +26,8 @@ async fn oversized_value_is_refused_without_a_disconnect() -> Result {
         "jute_maxbuffer",
     );
     assert_eq!(value.get().await?.map(|text| text.len()), Some(LARGEST));
-    assert_eq!(proxy.connections(), connections);
+    // The only new connection is the one that probed the limit.
+    assert_eq!(proxy.connections(), connections + 1);
 
     let strict = Client::connect(format!("{}?jute_maxbuffer=2000&lease=1m", server.url())).await?;
     assert_refused(
@@ -38,6 +40,16 @@ async fn oversized_value_is_refused_without_a_disconnect() -> Result {
         &["is supported", "standalone", "maxSessionTimeout", "`acl`"],
     )
     .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn raised_server_limit_needs_no_url_option() -> Result {
+    let server = Server::with_jute_maxbuffer(2_000_000)?;
+    let value = Client::connect(server.url()).await?.fenced("a");
+    value.set(1, &"x".repeat(1_500_000)).await?;
+    assert_refused(value.set(1, &"x".repeat(2_000_000)).await, "jute_maxbuffer");
+    assert_eq!(value.get().await?.map(|text| text.len()), Some(1_500_000));
     Ok(())
 }
 

@@ -115,12 +115,12 @@ async fn suspended_acquire_leaves_no_node() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unresponsive_waiter_expires_after_one_lease() -> Result {
+async fn unresponsive_waiter_expires_with_its_session() -> Result {
     let server = Server::standalone()?;
     assert_unresponsive_waiter_expires("zookeeper", server.port, || {
         let sessions = server.command("cons")?;
         assert!(
-            sessions.contains(&format!("to={},", LEASE.as_millis())),
+            sessions.contains(&format!("to={},", LEASE.as_millis() * 3 / 2)),
             "{sessions}"
         );
         Ok(())

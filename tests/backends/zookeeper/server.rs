@@ -21,7 +21,11 @@ pub struct Server {
 
 impl Server {
     pub fn standalone() -> Result<Self> {
-        Self::start(data_dir()?, "")
+        Self::start(data_dir()?, "", &[])
+    }
+
+    pub fn with_jute_maxbuffer(bytes: usize) -> Result<Self> {
+        Self::start(data_dir()?, "", &[&format!("-Djute.maxbuffer={bytes}")])
     }
 
     /// Starts a server on which the znodes `/a` and `/b` have one sequence number left.
@@ -33,7 +37,7 @@ impl Server {
         );
         let output = java(dir.path()).arg(source).output()?;
         ensure!(output.status.success(), "{output:?}");
-        Self::start(dir, "")
+        Self::start(dir, "", &[])
     }
 
     /// Starts three empty members. Their leader stays in office for 100 s without a quorum.
@@ -48,7 +52,7 @@ impl Server {
                 dir.path().join("version-2/acceptedEpoch"),
                 accepted_epoch.to_string(),
             )?;
-            Self::start(dir, &peers)
+            Self::start(dir, &peers, &[])
         };
         // No member becomes ready without a quorum.
         std::thread::scope(|scope| {
@@ -60,16 +64,17 @@ impl Server {
         })
     }
 
-    fn start(dir: TempDir, peers: &str) -> Result<Self> {
+    fn start(dir: TempDir, peers: &str, jvm_options: &[&str]) -> Result<Self> {
         let port = free_port();
         let data = dir.path().display();
         let settings = format!(
             "dataDir={data}\nclientPortAddress=127.0.0.1\nclientPort={port}\ntickTime=500\n\
-             initLimit=40\nsyncLimit=200\nmaxSessionTimeout=40000\nadmin.enableServer=false\n\
+             initLimit=40\nsyncLimit=200\nmaxSessionTimeout=7200000\nadmin.enableServer=false\n\
              4lw.commands.whitelist=srvr,cons\n{peers}"
         );
         fs::write(dir.path().join("settings"), settings)?;
         let mut child = java(dir.path())
+            .args(jvm_options)
             .args([
                 "org.apache.zookeeper.server.quorum.QuorumPeerMain",
                 "settings",

@@ -1,5 +1,7 @@
 //! The connection policy, and the load that a client puts on the server.
 
+use std::time::{Duration, Instant};
+
 use anyhow::Context;
 use lockwright::Client;
 
@@ -16,7 +18,7 @@ fn requests(server: &Server) -> Result<u64> {
     let connections = server.command("cons")?;
     let client = connections
         .lines()
-        .find(|line| line.contains("to=30000,"))
+        .find(|line| line.contains("to=45000,"))
         .context("a session")?;
     let count = client
         .split(',')
@@ -70,4 +72,21 @@ async fn thousands_of_idle_waiters_are_quiet() -> Result {
         assert_idle_waiters_are_quiet(&server.url(), &[target], 5000, || requests(&server)).await?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn hold_is_renewed_only_after_a_third_of_its_lease() -> Result {
+    let server = Server::standalone()?;
+    let client = Client::connect(server.url()).await?;
+    let started = Instant::now();
+    let guard = client.lock("a").await?;
+    let before = transactions(&server)?;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let renewals = transactions(&server)? - before;
+    // The watchdog renews up to one pass early.
+    assert!(
+        renewals <= started.elapsed().as_secs() / 8,
+        "{renewals} renewals"
+    );
+    Ok(guard.unlock().await?)
 }

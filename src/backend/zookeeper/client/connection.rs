@@ -1,7 +1,7 @@
 //! Pipelines requests on one connection, and dispatches replies and watch events.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use futures_util::StreamExt;
@@ -64,7 +64,7 @@ impl Socket {
             session,
             last_zxid: AtomicI64::new(last_zxid),
             liveness: Liveness::new(),
-            max_request_bytes: settings.max_request_bytes,
+            max_request_bytes: settings.max_request_bytes().into(),
             requests,
             watches: Mutex::default(),
             closed: CancellationToken::new(),
@@ -94,7 +94,7 @@ pub struct Client {
     pub session: SessionInfo,
     pub(super) last_zxid: AtomicI64,
     pub(super) liveness: Liveness,
-    max_request_bytes: usize,
+    pub(super) max_request_bytes: AtomicUsize,
     requests: UnboundedSender<Unsent>,
     /// By path. A path is watched for either its data or its children, never both.
     watches: Mutex<HashMap<String, broadcast::Sender<Result<(), Error>>>>,
@@ -123,7 +123,7 @@ struct Unanswered {
 impl Client {
     pub(super) async fn call(&self, opcode: OpCode, body: Encoder) -> Result<Decoder, Error> {
         let size = REQUEST_HEADER_BYTES + body.as_ref().len();
-        let limit = self.max_request_bytes;
+        let limit = self.max_request_bytes.load(SeqCst);
         if size > limit {
             // The server would close the connection without a reply.
             return Err(Error::TooLarge { size, limit });

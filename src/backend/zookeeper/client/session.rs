@@ -9,23 +9,33 @@ use bytes::Bytes;
 
 use super::connection::{Client, Socket};
 use super::error::Error;
-use super::wire::{AUTH_XID, Encoder, OpCode, PING_XID};
+use super::wire::{AUTH_XID, Encoder, OpCode, PING_XID, REQUEST_HEADER_BYTES};
 use crate::backend::ephemeral::transport::{Connected, Credentials, Dialer, Protocol};
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
 const PROTOCOL_VERSION: i32 = 0;
+const DEFAULT_JUTE_MAXBUFFER: usize = 0xF_FFFF;
 
 #[derive(Clone)]
 pub struct Settings {
     pub dialer: Dialer,
     pub credentials: Option<Credentials>,
-    /// The session timeout to request.
     pub lease: Duration,
-    pub max_request_bytes: usize,
+    /// The servers' request limit, if the URL states it.
+    pub jute_maxbuffer: Option<usize>,
 }
 
 impl Settings {
+    /// Returns the timeout to request. A holder relies on two thirds of it, which is one lease.
+    pub fn session_timeout(&self) -> Duration {
+        self.lease * 3 / 2
+    }
+
+    pub fn max_request_bytes(&self) -> usize {
+        self.jute_maxbuffer.unwrap_or(DEFAULT_JUTE_MAXBUFFER)
+    }
+
     /// Returns `<user>:<password>`, with the provider's current password.
     fn login(&self) -> Option<String> {
         let Credentials { user, password } = self.credentials.as_ref()?;
@@ -73,7 +83,7 @@ impl Connector {
         let request = Encoder::default()
             .int(PROTOCOL_VERSION)
             .long(self.last_zxid())
-            .int(self.settings.lease.as_millis() as i32)
+            .int(self.settings.session_timeout().as_millis() as i32)
             .long(resumed.id)
             .buffer(resumed.password)
             .boolean(accepts_read_only_server);
@@ -138,6 +148,32 @@ impl Protocol for Connector {
 
     async fn close(client: &Arc<Client>) {
         let _ = client.call(OpCode::CloseSession, Encoder::default()).await;
+    }
+}
+
+impl Client {
+    /// Raises this connection's request limit to `size` if the server accepts that much, and
+    /// returns whether it does.
+    ///
+    /// A server reveals its limit only by disconnecting, so the probe has a session of its own. It
+    /// is a ping with padding that the server ignores.
+    pub async fn try_raise_limit(&self, settings: &Settings, size: usize) -> Result<bool> {
+        let mut probe = Connector::new(settings.clone());
+        let mut socket = Socket::new(probe.settings.dialer.dial(&self.member, None).await?);
+        probe
+            .open_session(&mut socket)
+            .await?
+            .ok_or(Error::SessionExpired)?;
+        Connector::authenticate(&mut socket, settings.login().as_deref()).await?;
+        let padding = Encoder::zeroes(size - REQUEST_HEADER_BYTES);
+        let ping = Encoder::default().request(PING_XID, OpCode::Ping, &padding);
+        if socket.exchange(ping).await.is_err() {
+            return Ok(false);
+        }
+        self.max_request_bytes.fetch_max(size, SeqCst);
+        let close = Encoder::default().request(1, OpCode::CloseSession, &Encoder::default());
+        let _ = socket.exchange(close).await;
+        Ok(true)
     }
 }
 

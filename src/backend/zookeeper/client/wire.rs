@@ -34,6 +34,10 @@ pub const REQUEST_HEADER_BYTES: usize = 8;
 pub struct Encoder(Vec<u8>);
 
 impl Encoder {
+    pub fn zeroes(length: usize) -> Self {
+        Self(vec![0; length])
+    }
+
     pub fn int(mut self, value: i32) -> Self {
         self.0.extend_from_slice(&value.to_be_bytes());
         self
