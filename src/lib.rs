@@ -54,7 +54,8 @@
 //!   backend keeps its data, its clock does not jump, and no lock is released by force.
 //! * **Fencing.** While the backend keeps its data, each exclusive holder has a larger
 //!   [token](Guard::token) than the previous one.
-//! * **Crash recovery.** If a holder crashes, its locks expire after one lease (30 s by default).
+//! * **Crash recovery.** If a holder crashes, its locks expire after one lease (30 s by default),
+//!   or 1.5 leases on ZooKeeper.
 //! * **Cancel safety.** Dropping a guard or a pending acquire leaves no hold or queue entry behind.
 //!
 //! # Losing a lock

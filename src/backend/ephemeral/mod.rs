@@ -13,6 +13,7 @@
 //! Start with `queue.rs` for the rule and `operations.rs` for its use. A service implements
 //! [`Coordinator`], and connects through [`transport`].
 
+mod admission;
 mod coordinator;
 mod lifetime;
 mod operations;
@@ -23,6 +24,7 @@ pub mod transport;
 mod watcher;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use self::admission::Admission;
 pub use self::coordinator::{
     Change, Coordinator, EnqueueError, FencedValue, Session, VersionedValue, Watch, check_version,
     foreign_data,
@@ -69,6 +72,7 @@ pub fn open(coordinator: impl Coordinator, address: String, lease: Duration) -> 
         operations,
         address,
         operation_timeout: operation_timeout(lease),
+        admission: Admission::new(operation_timeout(lease)),
         maintenance,
     });
     BackendHandle { backend, events }
@@ -79,6 +83,7 @@ struct EphemeralBackend {
     operations: Operations,
     address: String,
     operation_timeout: Duration,
+    admission: Admission,
     maintenance: JoinHandle<()>,
 }
 
@@ -104,8 +109,20 @@ impl Backend for EphemeralBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.with_timeout(self.operations.apply(operation, request))
-            .await
+        let call = async {
+            self.with_timeout(self.operations.apply(operation, request))
+                .await
+        };
+        let ticket = &request.ticket;
+        match operation {
+            Operation::Acquire | Operation::TryAcquire | Operation::Reenter
+                if self.operations.registry.state(ticket).is_none() =>
+            {
+                self.admission.run(ticket, pin!(call)).await
+            }
+            Operation::Release if self.admission.withdraw(ticket) => Ok(Reply::NotHeld),
+            _ => call.await,
+        }
     }
 
     async fn renew_batch(&self, requests: &[Request]) -> Vec<Result<Reply>> {
