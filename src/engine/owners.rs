@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 

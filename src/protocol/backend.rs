@@ -107,7 +107,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Checks the server's version, durability settings and permissions. Redis servers are checked
     /// from their [`server_info`](Self::server_info) instead.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    #[allow(dead_code, reason = "used only by the CLI")]
     async fn diagnose(&self) -> Result<Vec<Check>> {
         Ok(Vec::new())
     }

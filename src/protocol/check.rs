@@ -3,7 +3,7 @@
 /// The result of one check, which `lockwright doctor` prints. The text names the setting, its
 /// value and, unless the check passed, the remedy.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+#[allow(dead_code, reason = "used only by the CLI")]
 pub enum Check {
     /// Nothing needs to change.
     Passed(String),
