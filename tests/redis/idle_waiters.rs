@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockwright::{Client, Owner};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::connect;
 use crate::support::cluster::Cluster;
@@ -89,5 +89,15 @@ async fn relaxed_waiters_keep_their_positions() -> Result {
             .await?
             .is_some()
     );
+
+    // The same applies if it inherits the queue position of a cancelled long wait.
+    holder.lock("inherited").await?.keep_for(2 * SECOND).await?;
+    let lock = client.lock("inherited");
+    let (cancelled, inherited) = tokio::join!(
+        biased;
+        async { timeout(300 * MILLI, lock.lock()).await },
+        lock.try_lock_for(8 * SECOND),
+    );
+    assert!(cancelled.is_err() && inherited?.is_some());
     Ok(())
 }

@@ -41,7 +41,7 @@ impl Hold {
         let request = &self.ticket.request;
         let is_relaxed = self.session.awaited_names.load(Relaxed) > MAX_NAMES_AT_FULL_RATE
             && request.lease >= MIN_LEASE_TO_RELAX
-            && Instant::now() + RELAXED_RECHECK_INTERVAL < deadline
+            && outlasts_relaxed_recheck(deadline)
             && self.session.backend.prefers_relaxed_rechecks();
         self.ticket.is_relaxed.store(is_relaxed, Relaxed);
         is_relaxed.then(|| {
@@ -82,7 +82,14 @@ impl Hold {
         }
     }
 
-    pub(super) fn time_to_recheck(&self) -> Duration {
+    /// Returns whether a queue position inherited from another task needs no request yet.
+    pub(super) fn can_resume_waiting(&self, deadline: Instant) -> bool {
+        self.ticket.is_waiting()
+            && !self.time_to_recheck().is_zero()
+            && (!self.ticket.is_relaxed.load(Relaxed) || outlasts_relaxed_recheck(deadline))
+    }
+
+    fn time_to_recheck(&self) -> Duration {
         let Some(queued_at) = self.queued_at else {
             return Duration::ZERO;
         };
@@ -112,4 +119,9 @@ impl Hold {
         };
         let _ = timeout(MAX_DELEGATION, delegate).await;
     }
+}
+
+/// No event announces that a hold has expired, so a waiter has to recheck before its deadline.
+fn outlasts_relaxed_recheck(deadline: Instant) -> bool {
+    Instant::now() + RELAXED_RECHECK_INTERVAL < deadline
 }

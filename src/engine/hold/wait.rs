@@ -64,9 +64,7 @@ impl Hold {
         let mut counted = None;
         let may_queue = wait.deadline > Instant::now();
         let mut session_woken = pin!(session.wake_waiters.notified());
-        // A queue position inherited from another task needs no request if it is recent.
-        let mut is_queued =
-            may_queue && self.ticket.is_waiting() && !self.time_to_recheck().is_zero();
+        let mut is_queued = may_queue && self.can_resume_waiting(wait.deadline);
         loop {
             if mem::take(&mut is_queued) {
                 counted.get_or_insert_with(|| wait.waiters.count_queued(&session.awaited_names));
