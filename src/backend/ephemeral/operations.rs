@@ -214,7 +214,7 @@ impl Operations {
         let (reply, lease) = match placement.status {
             Status::Holding { is_contended } => {
                 let grant = Grant {
-                    token: queue.revision * TOKENS_PER_GRANT,
+                    token: first_token(queue.revision)?,
                     is_contended,
                     lease: request.lease,
                 };
@@ -316,5 +316,25 @@ fn limit_lease(request: &Request, session: Session) -> Request {
     Request {
         lease: request.lease.min(session.time_to_live),
         ..request.clone()
+    }
+}
+
+/// Returns the start of a revision's token range. A restore can raise the revision by any amount.
+fn first_token(revision: i64) -> Result<i64> {
+    revision.checked_mul(TOKENS_PER_GRANT).ok_or_else(|| {
+        BackendError::Permanent(format!(
+            "the server's revision {revision} is too large for a fencing token (it must be below 2^57)"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::first_token;
+
+    #[test]
+    fn tokens_do_not_wrap_around() {
+        assert_eq!(first_token((1 << 57) - 1).ok(), Some(i64::MAX - 63));
+        assert!(first_token(1 << 57).is_err());
     }
 }
