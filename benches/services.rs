@@ -30,7 +30,7 @@ const STABLE_ROUNDS: usize = 5;
 const SIGNIFICANT_GAIN: f64 = 1.05;
 const MAX_WARM_UP: Duration = Duration::from_secs(36);
 
-/// Tasks that compete for one lock, with an empty critical section.
+/// Tasks that acquire and release locks, with an empty critical section.
 #[derive(Clone, Copy)]
 struct Workload {
     title: &'static str,
@@ -38,26 +38,43 @@ struct Workload {
     /// Per client.
     tasks: usize,
     rounds: usize,
+    names: Names,
 }
+
+#[derive(Clone, Copy, Debug)]
+enum Names {
+    One,
+    NewPerCycle,
+}
+
+/// Measured only on etcd, where a name's earlier acquisitions slow it down until a compaction.
+const NEW_NAMES: Workload = Workload {
+    title: "uncontended, new names",
+    names: Names::NewPerCycle,
+    ..WORKLOADS[0]
+};
 
 const WORKLOADS: [Workload; 3] = [
     Workload {
         title: "uncontended",
         clients: 1,
         tasks: 1,
-        rounds: 5,
+        rounds: 9,
+        names: Names::One,
     },
     Workload {
         title: "contended, 2 clients",
         clients: 2,
         tasks: 1,
         rounds: 3,
+        names: Names::One,
     },
     Workload {
         title: "contended, 4 clients x 32 tasks",
         clients: 4,
         tasks: 32,
         rounds: 3,
+        names: Names::One,
     },
 ];
 
@@ -91,6 +108,9 @@ async fn main() -> Result {
         };
         if comparison.baseline.uses_jvm() {
             comparison.warm_up().await?;
+        }
+        if name == "etcd" {
+            comparison.report(NEW_NAMES).await?;
         }
         for workload in WORKLOADS {
             comparison.report(workload).await?;
@@ -173,8 +193,12 @@ impl Comparison {
         let connect = async |_| Client::connect(self.server.url()).await;
         let clients = try_join_all((0..workload.clients).map(connect)).await?;
         let cycle = async |task: usize| {
+            let name = match workload.names {
+                Names::One => 0,
+                Names::NewPerCycle => fastrand::u64(..),
+            };
             Ok(clients[task % clients.len()]
-                .lock("a")
+                .lock(name.to_string())
                 .await?
                 .unlock()
                 .await?)

@@ -65,7 +65,11 @@ impl Baseline {
             Self::AdvisoryLocks => return advisory_locks(server, all_tasks).await,
             Self::GetLock => return Ok(get_lock(server, all_tasks).await),
             Self::GoMutex => {
-                let args = format!("127.0.0.1:{port} {clients} {tasks} {}", ROUND.as_secs());
+                let args = format!(
+                    "127.0.0.1:{port} {clients} {tasks} {} {:?}",
+                    ROUND.as_secs(),
+                    workload.names
+                );
                 run(Command::new(GO_PROGRAM).args(args.split(' ')))?
             }
             Self::Curator(java) => {

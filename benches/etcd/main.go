@@ -1,9 +1,10 @@
-// How many sections a second etcd's own Mutex does: main.go URL CLIENTS TASKS SECONDS
+// How many sections a second etcd's own Mutex does: main.go URL CLIENTS TASKS SECONDS One|NewPerCycle
 package main
 
 import (
 	"context"
 	"fmt"
+	"math/rand"
 	"os"
 	"strconv"
 	"sync"
@@ -39,7 +40,11 @@ func main() {
 				defer all.Done()
 				<-ready
 				for began := time.Now(); time.Since(began) < time.Duration(number(4))*time.Second; {
-					mutex := concurrency.NewMutex(session, "go")
+					name := "go"
+					if os.Args[5] == "NewPerCycle" {
+						name += strconv.FormatUint(rand.Uint64(), 10)
+					}
+					mutex := concurrency.NewMutex(session, name)
 					must(0, mutex.Lock(context.Background()))
 					must(0, mutex.Unlock(context.Background()))
 					count.Add(1)
