@@ -19,6 +19,8 @@ mod scenarios;
 #[path = "../support/mod.rs"]
 mod support;
 
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod distant_waiter;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod ephemeral;
 #[cfg(feature = "etcd")]

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{ContendedLock, MARGIN, command, connect};
-use crate::slow_link::SlowLink;
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::server::Server;
+use crate::support::slow_link::SlowLink;
 use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 

@@ -37,7 +37,7 @@ mod resource_usage;
 mod sentinel;
 mod server_faults;
 mod shutdown;
-mod slow_link;
+
 mod time_limits;
 #[cfg(feature = "tls")]
 mod tls;

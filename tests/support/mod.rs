@@ -19,6 +19,7 @@ pub mod resp;
 pub mod sentinel;
 pub mod server;
 pub mod service;
+pub mod slow_link;
 pub mod time;
 pub mod tls;
 pub mod worker;

@@ -72,6 +72,8 @@ BEGIN
     UPDATE lockwright_locks
         SET resized_from = NULLIF(p_limit, p_size), resized_to = NULLIF(p_size, p_limit)
         WHERE lock_name = p_lock;
+    -- An event for no client, so that a retry also writes a row and waits for replication.
+    CALL lockwright_notify_v1('recheck', p_lock, '', p_now);
     -- Waiters that can no longer fit are rejected when they repeat their request.
     INSERT INTO lockwright_events (client_id, kind, lock_name, ticket, created_at)
         SELECT client_id, 'recheck', lock_name, ticket, p_now

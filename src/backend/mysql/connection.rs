@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{Conn, Error, OptsBuilder, Row};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::config::Config;
 use super::error::{self, classify, server_code};
@@ -45,6 +45,8 @@ pub struct Connection {
     conn: Conn,
     response_timeout: Duration,
     max_statement_bytes: usize,
+    /// The response times of the latest statements.
+    response_times: [Duration; 4],
 }
 
 impl Connection {
@@ -59,6 +61,7 @@ impl Connection {
             conn,
             response_timeout: config.policy.response_timeout,
             max_statement_bytes: MAX_PACKET_BYTES,
+            response_times: Default::default(),
         };
         connection.configure().await?;
         connection
@@ -121,6 +124,11 @@ impl Connection {
         ))
     }
 
+    /// Returns the shortest recent response time, which ignores an occasional slow statement.
+    pub fn round_trip_time(&self) -> Duration {
+        self.response_times.into_iter().min().unwrap_or_default()
+    }
+
     /// Runs one or more statements and returns all their rows.
     pub async fn query<T: FromRow>(&mut self, sql: &str) -> Result<Vec<T>> {
         // The server would close the connection, which looks like a transient error.
@@ -147,7 +155,10 @@ impl Connection {
     pub async fn execute(&mut self, sql: &str) -> Result<Vec<Row>, Error> {
         let upload = Duration::from_secs_f64(sql.len() as f64 / UPLOAD_BYTES_PER_SECOND);
         let limit = self.response_timeout + upload;
+        let sent_at = Instant::now();
         let mut result = within(limit, self.conn.query_iter(sql)).await?;
+        self.response_times.rotate_right(1);
+        self.response_times[0] = sent_at.elapsed();
         let mut rows = Vec::new();
         loop {
             match within(limit, result.next()).await? {

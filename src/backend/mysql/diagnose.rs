@@ -120,3 +120,54 @@ impl Settings {
         Check::Warning(warning.to_owned())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Check, Settings};
+
+    #[test]
+    fn each_unsafe_replication_setting_is_reported() {
+        let safe = [
+            ("log_bin", "ON"),
+            ("rpl_semi_sync_source_status", "ON"),
+            ("rpl_semi_sync_source_wait_point", "AFTER_SYNC"),
+            ("rpl_semi_sync_source_timeout", "4294967295"),
+            ("rpl_semi_sync_source_wait_no_replica", "ON"),
+        ];
+        let check = |change: Option<(&str, &str)>| {
+            let pairs = safe.into_iter().chain(change);
+            Settings(
+                pairs
+                    .map(|(name, value)| (name.into(), value.into()))
+                    .collect(),
+            )
+            .check_replication()
+        };
+        assert!(matches!(check(None), Check::Passed(_)));
+        for (name, value, expected) in [
+            ("wsrep_on", "ON", "Galera"),
+            ("rpl_semi_sync_source_status", "OFF", "not active"),
+            (
+                "rpl_semi_sync_source_wait_point",
+                "AFTER_COMMIT",
+                "wait point",
+            ),
+            (
+                "rpl_semi_sync_source_timeout",
+                "10000",
+                "becomes asynchronous",
+            ),
+            (
+                "rpl_semi_sync_source_wait_no_replica",
+                "OFF",
+                "becomes asynchronous",
+            ),
+        ] {
+            let result = check(Some((name, value)));
+            assert!(
+                matches!(result, Check::Warning(text) if text.contains(expected)),
+                "{name}"
+            );
+        }
+    }
+}

@@ -22,6 +22,7 @@ mod keys;
 mod poll;
 mod schema;
 mod supervisor;
+mod sweep;
 mod tickets;
 #[cfg(feature = "tls")]
 mod tls;

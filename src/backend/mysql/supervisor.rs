@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::config::Config;
 use super::connection::{Connection, OpenError};
 use super::jobs::{Job, JobQueue, Responder};
+use super::sweep::Sweeper;
 use super::worker::Worker;
 use crate::backend::net;
 use crate::protocol::{BackendError, Event, Result};
@@ -39,6 +40,7 @@ impl Handle {
             config,
             events,
             jobs: JobQueue::new(incoming),
+            sweeper: Sweeper::new(),
             is_connected: Arc::default(),
             last_error: BackendError::transient("not connected yet"),
         };
@@ -74,6 +76,7 @@ struct Supervisor {
     config: Config,
     events: UnboundedSender<Event>,
     jobs: JobQueue,
+    sweeper: Sweeper,
     is_connected: Arc<AtomicBool>,
     last_error: BackendError,
 }
@@ -118,7 +121,7 @@ impl Supervisor {
         self.is_connected.store(true, Relaxed);
         let _ = self.events.send(Event::Reconnected);
         let worker = Worker::new(connection, &self.config, &self.events);
-        let Err(error) = worker.run(&mut self.jobs).await;
+        let Err(error) = worker.run(&mut self.jobs, &mut self.sweeper).await;
         self.is_connected.store(false, Relaxed);
         let _ = self.events.send(Event::Disconnected);
         error

@@ -51,7 +51,9 @@ impl Tls {
             // IAM and LDAP authentication send the password itself.
             .enable_cleartext_plugin(self.mode == SslMode::Verified);
         match Conn::new(encrypted).await {
-            Err(error) if self.mode == SslMode::Preferred && is_tls_error(&error) => {
+            Err(Error::Driver(DriverError::NoClientSslFlagFromServer))
+                if self.mode == SslMode::Preferred =>
+            {
                 Conn::new(plain).await
             }
             result => result,

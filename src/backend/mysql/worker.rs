@@ -14,16 +14,14 @@ use super::connection::Connection;
 use super::inspect;
 use super::jobs::{Call, Inspection, Job, JobQueue, Responder};
 use super::poll::Poller;
+use super::sweep::Sweeper;
 use super::tickets::Tickets;
 use crate::protocol::{BackendError, Event, Operation, Reply, Request, Result, codec};
 
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
-
-/// How long unused rows and unacknowledged events are kept. It exceeds the session's idle timeout,
-/// so a client that was paused for long enough to miss an event has to reconnect.
-const RETENTION: Duration = Duration::from_secs(90);
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_SWEPT_ROWS: usize = 200;
+/// Between a heartbeat and the confirmation of a handoff are up to three round trips. With a
+/// shorter timeout, a client on a slow link would lose every handoff.
+const MIN_ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
 
 const MAX_INSPECTIONS: usize = 256;
 /// Each lock with a waiting owner is inspected periodically. A client with waiters spaces its
@@ -39,7 +37,6 @@ pub struct Worker<'a> {
     inspections: Vec<Inspection>,
     next_inspection: Instant,
     next_heartbeat: Instant,
-    next_sweep: Instant,
 }
 
 impl<'a> Worker<'a> {
@@ -58,15 +55,16 @@ impl<'a> Worker<'a> {
             inspections: Vec::new(),
             next_inspection: now,
             next_heartbeat: now,
-            next_sweep: now,
         }
     }
 
     /// Runs until the session becomes unusable.
-    pub async fn run(mut self, jobs: &mut JobQueue) -> Result<Infallible> {
+    pub async fn run(mut self, jobs: &mut JobQueue, sweeper: &mut Sweeper) -> Result<Infallible> {
         loop {
-            if self.next_sweep <= Instant::now() {
-                self.sweep().await?;
+            if sweeper.due_at() <= Instant::now()
+                && let Err(error) = sweeper.run(&mut self.connection).await
+            {
+                fail_if_transient(&error)?;
             }
             self.run_jobs(jobs).await?;
             if self.next_poll() <= Instant::now() {
@@ -79,7 +77,7 @@ impl<'a> Worker<'a> {
             if !self.inspections.is_empty() && self.next_inspection <= Instant::now() {
                 self.inspect().await?;
             }
-            let _ = timeout_at(self.next_wakeup(), jobs.ready()).await;
+            let _ = timeout_at(self.next_wakeup().min(sweeper.due_at()), jobs.ready()).await;
             // Lets the other tasks that were just woken add their requests to the next batch.
             yield_now().await;
         }
@@ -92,7 +90,7 @@ impl<'a> Worker<'a> {
     fn next_wakeup(&self) -> Instant {
         let heartbeat = self.tickets.has_waiters().then_some(self.next_heartbeat);
         let inspection = (!self.inspections.is_empty()).then_some(self.next_inspection);
-        [heartbeat, inspection, Some(self.next_sweep)]
+        [heartbeat, inspection]
             .into_iter()
             .flatten()
             .fold(self.next_poll(), Instant::min)
@@ -128,19 +126,29 @@ impl<'a> Worker<'a> {
         self.run_batch(calls).await
     }
 
-    /// Executes the calls, along with any writes that the session itself needs.
+    /// Executes the calls together or, if the server refuses that, one by one.
     async fn run_batch(&mut self, calls: Vec<Call>) -> Result<()> {
+        for call in self.try_batch(calls).await? {
+            self.try_batch(vec![call]).await?;
+        }
+        Ok(())
+    }
+
+    /// Executes the calls, along with any writes that the session itself needs. Returns them if
+    /// there are several and the batch was refused, since only one may be at fault.
+    async fn try_batch(&mut self, calls: Vec<Call>) -> Result<Vec<Call>> {
         let sent_at = Instant::now();
         let needs_heartbeat = self.tickets.has_waiters() && self.next_heartbeat <= sent_at;
         if calls.is_empty() && !needs_heartbeat && !self.poller.needs_batch() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let acquires = calls
             .iter()
             .filter(|call| call.operation == Operation::Acquire);
         let waiter_timeout = self
             .tickets
-            .waiter_timeout(acquires.map(|call| call.request.lease));
+            .waiter_timeout(acquires.map(|call| call.request.lease))
+            .max(MIN_ROUND_TRIPS_PER_TIMEOUT * self.connection.round_trip_time());
         let mut commands: Vec<_> = calls
             .iter()
             .map(|call| self.command(call.operation.wire_name(), &call.request))
@@ -150,7 +158,6 @@ impl<'a> Worker<'a> {
         let heartbeat_due = sent_at + waiter_timeout / HEARTBEATS_PER_TIMEOUT;
         if needs_heartbeat {
             commands.push(Command::heartbeat());
-            self.next_heartbeat = heartbeat_due;
         }
         // A request that queues also sets the timeout, possibly to a shorter one.
         self.next_heartbeat = self.next_heartbeat.min(heartbeat_due);
@@ -170,22 +177,27 @@ impl<'a> Worker<'a> {
         .await
         {
             Ok(outcome) => {
+                if needs_heartbeat {
+                    self.next_heartbeat = heartbeat_due;
+                }
                 for (call, reply) in calls.into_iter().zip(outcome.replies) {
                     self.complete(call, &reply);
                 }
-                outcome
-                    .poll_rows
-                    .map_or(Ok(()), |rows| self.deliver_events(rows))
+                if let Some(rows) = outcome.poll_rows {
+                    self.deliver_events(rows)?;
+                }
             }
-            Err(error) if calls.is_empty() => Err(error),
+            Err(error) if calls.is_empty() => return Err(error),
+            Err(BackendError::Permanent(_)) if calls.len() > 1 => return Ok(calls),
             Err(error) => {
                 for call in calls {
                     self.tickets.invalidate_waiter(&call.request.ticket);
                     let _ = call.reply.send(Err(error.clone()));
                 }
-                fail_if_transient(&error)
+                fail_if_transient(&error)?;
             }
         }
+        Ok(Vec::new())
     }
 
     fn complete(&mut self, call: Call, text: &str) {
@@ -252,23 +264,6 @@ impl<'a> Worker<'a> {
             self.next_inspection = Instant::now() + INSPECTION_SPACING;
         }
         result.or_else(|error| fail_if_transient(&error))
-    }
-
-    async fn sweep(&mut self) -> Result<()> {
-        let sql = format!(
-            "CALL lockwright_sweep_v1({}, {MAX_SWEPT_ROWS})",
-            RETENTION.as_micros()
-        );
-        let started = Instant::now();
-        let deleted: Option<usize> = self.connection.query(&sql).await?.pop();
-        // A backlog gets half of the session's time.
-        let pause = if deleted < Some(MAX_SWEPT_ROWS) {
-            SWEEP_INTERVAL
-        } else {
-            started.elapsed()
-        };
-        self.next_sweep = Instant::now() + pause;
-        Ok(())
     }
 }
 

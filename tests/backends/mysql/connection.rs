@@ -84,10 +84,10 @@ async fn stall_does_not_accumulate_sessions(server: &Service, admin: &mut Admin)
         .await;
     let acquire = tokio::spawn(client.lock("stalled").lock());
     eventually("four reconnects", || proxy.connections() > 4).await;
-    let sessions: u32 = admin
-        .get("SELECT COUNT(*) - 1 FROM information_schema.processlist WHERE db = 'app'")
+    // Stalled sessions never end, unlike those of a connection attempt in progress.
+    admin
+        .wait_until("COUNT(*) - 1 <= 2 FROM information_schema.processlist WHERE db = 'app'")
         .await;
-    assert!(sessions <= 2, "{sessions} sessions");
     admin
         .execute("DO RELEASE_LOCK('stall'); DROP TRIGGER stall")
         .await;
@@ -99,10 +99,12 @@ async fn slow_server_keeps_its_connection(server: &Service, admin: &mut Admin) -
     let client = Client::connect(server.url_at(proxy.port())).await?;
     let guard = client.lock("slow").await?;
     let connections = proxy.connections();
-    admin
-        .execute("LOCK TABLES lockwright_holds WRITE; DO SLEEP(2); UNLOCK TABLES")
-        .await;
-    guard.unlock().await?;
+    admin.execute("LOCK TABLES lockwright_holds WRITE").await;
+    let unlock = tokio::spawn(guard.unlock());
+    admin.execute("DO SLEEP(2)").await;
+    assert!(!unlock.is_finished());
+    admin.execute("UNLOCK TABLES").await;
+    unlock.await??;
     assert_eq!(proxy.connections(), connections);
     Ok(())
 }

@@ -1,7 +1,9 @@
 //! MariaDB and MySQL. Starting a server is slow, so each submodule runs its cases on one.
 
 mod connection;
+mod failures;
 mod polling;
+mod replication;
 mod schema;
 #[cfg(feature = "tls")]
 mod tls;

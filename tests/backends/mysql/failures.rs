@@ -1,0 +1,60 @@
+//! A request or a sweep that fails does not affect the other requests of its session.
+
+use lockwright::{Client, LockError, Owner};
+
+use super::assert_locks_work;
+use crate::Result;
+use crate::support::mysql::Admin;
+use crate::support::service::Service;
+
+#[tokio::test]
+async fn oversized_owner_fails_only_its_own_request() -> Result {
+    let server = Service::mysql();
+    let mut admin = Admin::connect(&server).await;
+    admin.execute("SET GLOBAL max_allowed_packet = 65536").await;
+    let client = Client::connect(server.url()).await?;
+    let acquire = async |name: &str, owner_bytes: usize| {
+        let owner = Owner::from("x".repeat(owner_bytes));
+        owner.scope(async { client.lock(name).await }).await
+    };
+    // Several rounds, because requests share a batch only if they arrive together.
+    for _ in 0..5 {
+        // The last two fit into a packet only separately.
+        let (small, oversized, large, also_large) = tokio::join!(
+            acquire("a", 1),
+            acquire("b", 40_000),
+            acquire("c", 20_000),
+            acquire("d", 20_000)
+        );
+        assert!(
+            matches!(&oversized, Err(LockError::Refused(message)) if message.contains("max_allowed_packet")),
+            "{oversized:?}"
+        );
+        for guard in [small, large, also_large] {
+            guard?.unlock().await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_work_while_sweeps_fail() -> Result {
+    let server = Service::mysql();
+    let mut admin = Admin::connect(&server).await;
+    Client::connect(server.url()).await?.close().await;
+    admin
+        .execute("INSERT INTO lockwright_locks (lock_name, token) VALUES ('unused', 1)")
+        .await;
+    // A permanent error, and a transient one.
+    for state in ["45000", "70100"] {
+        admin
+            .execute(&format!(
+                "DROP TRIGGER IF EXISTS fail;
+            CREATE TRIGGER fail BEFORE DELETE ON lockwright_locks FOR EACH ROW
+                SIGNAL SQLSTATE '{state}'"
+            ))
+            .await;
+        assert_locks_work(&server.url()).await?;
+    }
+    Ok(())
+}
