@@ -119,3 +119,23 @@ async fn never_prints_the_control_characters_of_a_name() -> Result {
     }
     Ok(())
 }
+
+#[cfg(feature = "zookeeper")]
+#[tokio::test]
+async fn write_lock_excludes_readers() -> Result {
+    let fixture = Fixture::new().await?;
+    let zookeeper = crate::support::service::Service::zookeeper();
+    let redisson = fixture.server.url().replace("redis:", "redisson:");
+    for url in [zookeeper.url(), redisson, fixture.server.url()] {
+        let reader = lockwright::Client::connect(&url)
+            .await?
+            .rw_lock("a")
+            .read()
+            .await?;
+        let write = format!("run --url {url} --write -n a -- :");
+        fixture.run(&write).await?.assert_code(124);
+        reader.unlock().await?;
+        fixture.run(&write).await?.assert_code(0);
+    }
+    Ok(())
+}

@@ -1,6 +1,6 @@
 //! `lockwright release`: force-releases a lock after confirmation.
 
-use std::io::{IsTerminal, stdin};
+use std::io::{IsTerminal, stderr, stdin};
 
 use lockwright::Client;
 
@@ -43,6 +43,9 @@ impl Release {
             .collect();
         if !holders::revoke(&client, name, &tickets).await? {
             return Err(not_released("was already released by the listed holders"));
+        }
+        if stderr().is_terminal() {
+            output::report(&format!("released lock {name:?}"));
         }
         Ok(exit::SUCCESS)
     }

@@ -43,6 +43,9 @@ pub struct LockArgs {
     /// Acquire a read lock, shared with other readers
     #[arg(short = 's', long, visible_alias = "shared", group = "kind")]
     read: bool,
+    /// Acquire a write lock. On ZooKeeper and with Redisson, only this excludes --read
+    #[arg(long, group = "kind")]
+    write: bool,
     /// Acquire one permit of a semaphore of this size. Every client must use the same size
     #[arg(long, group = "kind", value_name = "NUMBER")]
     permits: Option<u32>,
@@ -54,9 +57,11 @@ pub struct LockArgs {
 impl LockArgs {
     /// Re-enters the names that an ancestor holds, and then acquires the others.
     pub async fn acquire(&self, client: &Client, ancestors: &Ancestors) -> Result<HeldLocks> {
-        if self.names.len() > 1 && (self.fair || self.read || self.permits.is_some()) {
+        if self.names.len() > 1 && (self.fair || self.read || self.write || self.permits.is_some())
+        {
             let names = self.quoted_names();
-            let message = format!("--fair, --read and --permits require one name, got {names}");
+            let message =
+                format!("--fair, --read, --write and --permits require one name, got {names}");
             return Err(CliError::new(exit::ERROR, message));
         }
         let mut groups = ancestors.group(client, &self.names).await?;
@@ -142,6 +147,7 @@ impl LockArgs {
             ([name], Some(permits)) => client.semaphore(name, permits),
             ([name], _) if self.fair => client.fair_lock(name),
             ([name], _) if self.read => client.rw_lock(name).read(),
+            ([name], _) if self.write => client.rw_lock(name).write(),
             _ => client.lock_all(names),
         }
     }

@@ -46,7 +46,7 @@ const SLOW_RELEASE_DELAY: Duration = Duration::from_secs(1);
 ///
 /// The command's environment contains LOCKWRIGHT_URL, LOCKWRIGHT_NAME, LOCKWRIGHT_TOKEN (the
 /// fencing token), LOCKWRIGHT_TOKENS (one per name, as JSON) and LOCKWRIGHT_OWNER.
-/// A nested `lockwright run` re-enters the locks held here.
+/// A nested `lockwright run` re-enters the locks held here, except on etcd and ZooKeeper.
 ///
 /// Exits with the command's exit code, or with 123 (lock lost or --max-hold exceeded), 124 (lock
 /// not acquired within --wait), 125 (usage or backend error), 126 (command not executable), 127

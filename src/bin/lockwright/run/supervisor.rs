@@ -39,9 +39,11 @@ pub async fn supervise(
 
         if let Some(reason) = termination_reason(locks, lease, hold_deadline) {
             let (name, seconds) = (locks.name(), grace.as_secs());
-            output::report(&format!(
-                "lock {name:?} {reason}: terminating the command (SIGKILL in {seconds}s)"
-            ));
+            let action = match seconds {
+                0 => "terminating the command".to_owned(),
+                _ => format!("terminating the command (SIGKILL in {seconds}s)"),
+            };
+            output::report(&format!("lock {name:?} {reason}: {action}"));
             tokio::select! {
                 biased;
                 () = job.tree.terminate(Instant::now() + grace) => {}
