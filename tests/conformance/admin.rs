@@ -107,3 +107,13 @@ pub async fn force_release_notifies_the_holder(backend: &Backend) -> Result {
     next.unlock().await?;
     Ok(())
 }
+
+pub async fn force_release_notifies_a_holder_in_the_same_client(backend: &Backend) -> Result {
+    let [client] = backend.clients().await;
+    let guard = client.lock("a").await?;
+    client.force_release(&client.inspect("a").await?[0]).await?;
+    timeout(3 * SECOND, guard.lost())
+        .await
+        .expect("the loss should be reported before the next renewal");
+    Ok(())
+}

@@ -82,6 +82,7 @@ macro_rules! all_cases {
                 inspect_lists_holders_and_waiters,
                 inspect_reports_timestamps_and_owners,
                 force_release_notifies_the_holder,
+                force_release_notifies_a_holder_in_the_same_client,
             ],
             identity: [
                 distinct_names_are_distinct_locks,

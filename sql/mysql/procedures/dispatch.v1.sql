@@ -34,6 +34,10 @@ run: BEGIN
                 CALL lockwright_heartbeat_v1(p_client, v_started + p_waiter_timeout);
             WHEN 'ack' THEN
                 DELETE FROM lockwright_events WHERE id = CAST(v_ticket AS SIGNED);
+            -- Sent after a poll has found expired rows. The ticket field names their client.
+            WHEN 'expire' THEN
+                CALL lockwright_expire_client_v1(
+                    SUBSTRING(p_requests, v_offset, v_lock_length), v_ticket, v_reply);
             ELSE
                 CALL lockwright_dispatch_v1(
                     v_operation,
@@ -98,10 +102,6 @@ BEGIN
         WHEN p_operation = 'size' THEN
             SELECT CONCAT('size ', IF(resized_from = p_limit, resized_to, p_limit)) INTO p_reply
                 FROM lockwright_locks WHERE lock_name = p_lock;
-        -- Sent after a poll has found expired rows. The ticket field names their client.
-        WHEN p_operation = 'expire' THEN
-            CALL lockwright_expire_client_v1(p_lock, p_ticket, v_now);
-            SET p_reply = 'done';
     END CASE;
 END//
 

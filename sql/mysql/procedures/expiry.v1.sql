@@ -35,17 +35,35 @@ BEGIN
     END LOOP;
 END//
 
--- Removes a client's waiters if its heartbeat has expired, and settles the lock.
+-- Removes a client's waiters if its heartbeat has expired, and settles the lock. Every client calls
+-- this for every name, so it replies 'busy' instead of waiting for a locked row.
 CREATE PROCEDURE lockwright_expire_client_v1(
-    p_lock VARBINARY(600), p_client VARBINARY(160), p_now BIGINT
+    p_lock VARBINARY(600), p_client VARBINARY(160), OUT p_reply VARBINARY(160)
 ) SQL SECURITY INVOKER COMMENT 'lockwright v1'
-BEGIN
+attempt: BEGIN
+    DECLARE v_now, v_rows, v_locked BIGINT;
     DECLARE v_is_alive BOOLEAN;
 
+    SET p_reply = 'busy';
+    SELECT COUNT(*) INTO v_locked FROM lockwright_locks FORCE INDEX (PRIMARY)
+        WHERE lock_name = p_lock FOR UPDATE SKIP LOCKED;
+    IF v_locked = 0 THEN
+        SELECT COUNT(*) INTO v_rows FROM lockwright_locks WHERE lock_name = p_lock;
+        IF v_rows > 0 THEN LEAVE attempt; END IF;
+        INSERT INTO lockwright_locks (lock_name, token) VALUES (p_lock, 0)
+            ON DUPLICATE KEY UPDATE token = token;
+    END IF;
+    SELECT COUNT(*) INTO v_rows FROM lockwright_holds WHERE lock_name = p_lock;
+    SELECT COUNT(*) INTO v_locked FROM lockwright_holds FORCE INDEX (PRIMARY)
+        WHERE lock_name = p_lock FOR UPDATE SKIP LOCKED;
+    IF v_locked < v_rows THEN LEAVE attempt; END IF;
+
+    CALL lockwright_now_v1(v_now);
     SELECT COUNT(*) INTO v_is_alive
-        FROM lockwright_clients WHERE client_id = p_client AND expires_at > p_now;
-    IF NOT v_is_alive THEN CALL lockwright_evict_v1(p_lock, p_client, p_now); END IF;
-    CALL lockwright_settle_v1(p_lock, p_now);
+        FROM lockwright_clients WHERE client_id = p_client AND expires_at > v_now;
+    IF NOT v_is_alive THEN CALL lockwright_evict_v1(p_lock, p_client, v_now); END IF;
+    CALL lockwright_settle_v1(p_lock, v_now);
+    SET p_reply = 'done';
 END//
 
 -- Removes a client's waiters. If it was only slow, the events make them queue again.

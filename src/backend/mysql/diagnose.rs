@@ -25,6 +25,7 @@ pub async fn run(backend: &MySqlBackend) -> Result<Vec<Check>> {
     for sql in [
         "SHOW GLOBAL VARIABLES",
         "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync%'",
+        "SHOW SESSION STATUS LIKE 'Ssl_version'",
     ] {
         for (name, value) in backend
             .query::<(String, Option<String>)>(sql.to_owned())
@@ -44,6 +45,10 @@ pub async fn run(backend: &MySqlBackend) -> Result<Vec<Check>> {
             "server version {}, schema version 1",
             settings.get("version")
         )),
+        Check::Passed(match settings.get("ssl_version") {
+            "" => "connected without TLS".to_owned(),
+            version => format!("connected with {version}"),
+        }),
         check_permissions(backend).await?,
         settings.check_durability(),
         settings.check_replication(),

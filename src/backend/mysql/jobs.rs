@@ -6,7 +6,11 @@ use mysql_async::Row;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 
+use super::batch;
 use crate::protocol::{BackendError, LockInfo, Operation, Reply, Request, Result};
+
+/// Renewals have priority for this many requests of a batch, and other jobs for the rest.
+const RENEWAL_SHARE: usize = batch::MAX_REQUESTS * 3 / 4;
 
 pub type Responder<T> = oneshot::Sender<Result<T>>;
 
@@ -35,6 +39,15 @@ pub struct Inspection {
 }
 
 impl Job {
+    /// Lock operations run even without a caller, because they update the session's tickets.
+    fn is_abandoned(&self) -> bool {
+        match self {
+            Self::Inspect(Inspection { reply, .. }) => reply.is_closed(),
+            Self::Query { reply, .. } => reply.is_closed(),
+            Self::Call(_) | Self::AcquireAll { .. } => false,
+        }
+    }
+
     pub fn fail(self, error: BackendError) {
         match self {
             Self::Call(Call { reply, .. }) | Self::AcquireAll { reply, .. } => {
@@ -46,7 +59,8 @@ impl Job {
     }
 }
 
-/// FIFO, except that renewals go first: a burst of acquires must not cost the client its leases.
+/// Two FIFO queues that share each batch. A burst of acquires must not cost the client its leases,
+/// and a backlog of renewals must not block the releases that would end it.
 pub struct JobQueue {
     incoming: UnboundedReceiver<Job>,
     renewals: VecDeque<Job>,
@@ -73,17 +87,32 @@ impl JobQueue {
         }
     }
 
-    pub fn pop(&mut self) -> Option<Job> {
+    /// Returns the next job for a batch that has `batch_len` requests so far.
+    pub fn pop(&mut self, batch_len: usize) -> Option<Job> {
+        self.receive();
+        while self.others.front().is_some_and(Job::is_abandoned) {
+            self.others.pop_front();
+        }
+        if self.others.is_empty() || (batch_len < RENEWAL_SHARE && !self.renewals.is_empty()) {
+            self.renewals.pop_front()
+        } else {
+            self.others.pop_front()
+        }
+    }
+
+    pub fn has_renewals(&mut self) -> bool {
+        self.receive();
+        !self.renewals.is_empty()
+    }
+
+    fn receive(&mut self) {
         while let Ok(job) = self.incoming.try_recv() {
             self.queue_for(&job).push_back(job);
         }
-        self.renewals
-            .pop_front()
-            .or_else(|| self.others.pop_front())
     }
 
     pub fn fail_all(&mut self, error: &BackendError) {
-        while let Some(job) = self.pop() {
+        while let Some(job) = self.pop(0) {
             job.fail(error.clone());
         }
     }

@@ -16,6 +16,7 @@ mod config;
 mod connection;
 mod diagnose;
 mod error;
+mod expiry;
 mod inspect;
 mod jobs;
 mod keys;

@@ -11,7 +11,9 @@ use tokio::time::Instant;
 use super::batch::Command;
 use super::config::Config;
 use super::connection::decode_rows;
+use super::expiry::Expired;
 use super::keys::literal;
+use super::tickets::Tickets;
 use crate::protocol::{Event, Result};
 
 const MIN_DELAY: Duration = Duration::from_millis(1);
@@ -22,6 +24,10 @@ const BACKOFF_FACTOR: f64 = 1.25;
 const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Without tickets, polls only keep the session alive and clean up after other clients.
 const IDLE_DELAY: Duration = Duration::from_secs(5);
+
+/// A renewal cannot overtake a poll. On a slow link, a client that only holds locks therefore leaves
+/// the connection idle for this many round trips between polls.
+const HOLDER_DELAY_ROUND_TRIPS: u32 = 4;
 
 const MAX_EVENTS: usize = 128;
 const MAX_EXPIRED: usize = 32;
@@ -44,12 +50,6 @@ struct WatchedQueue {
     position: Option<u64>,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Expired {
-    key: String,
-    client_id: String,
-}
-
 impl Poller {
     pub fn new() -> Self {
         Self {
@@ -62,14 +62,23 @@ impl Poller {
         }
     }
 
-    pub fn next_poll(&self, has_tickets: bool) -> Instant {
-        if self.has_backlog {
-            self.last_poll
-        } else if has_tickets {
-            self.last_poll + self.delay
+    pub fn next_poll(&self, tickets: &Tickets, round_trip: Duration) -> Instant {
+        let delay = if self.has_backlog {
+            Duration::ZERO
+        } else if tickets.has_waiters() {
+            self.delay
+        } else if tickets.is_empty() {
+            IDLE_DELAY
         } else {
-            self.last_poll + IDLE_DELAY
-        }
+            self.delay
+                .max(HOLDER_DELAY_ROUND_TRIPS * round_trip)
+                .min(IDLE_DELAY)
+        };
+        self.last_poll + delay
+    }
+
+    pub fn poll_now(&mut self) {
+        self.has_backlog = true;
     }
 
     /// Polls soon, and then at a rate that follows the client's position in this lock's queue.
@@ -131,20 +140,19 @@ impl Poller {
         Ok(events)
     }
 
-    /// Returns whether [`Poller::take_commands`] cannot wait for the client's next request.
+    /// Returns whether the acknowledgments cannot wait for the client's next request.
     pub fn needs_batch(&self) -> bool {
-        !self.expired.is_empty() || self.delivered.len() >= MAX_EVENTS
+        self.delivered.len() >= MAX_EVENTS
     }
 
-    /// Returns the writes that follow from earlier polls. If they fail, the next poll finds the
-    /// same rows.
-    pub fn take_commands(&mut self) -> impl Iterator<Item = Command> {
-        let acknowledgments = mem::take(&mut self.delivered)
+    /// If these commands fail, the next poll finds the same events.
+    pub fn take_acknowledgments(&mut self) -> impl Iterator<Item = Command> {
+        mem::take(&mut self.delivered)
             .into_iter()
-            .map(Command::acknowledge);
-        let expirations = mem::take(&mut self.expired)
-            .into_iter()
-            .map(|Expired { key, client_id }| Command::expire(key, &client_id));
-        acknowledgments.chain(expirations)
+            .map(Command::acknowledge)
+    }
+
+    pub fn take_expired(&mut self) -> BTreeSet<Expired> {
+        mem::take(&mut self.expired)
     }
 }

@@ -96,9 +96,9 @@ async fn missing_objects(connection: &mut Connection) -> Result<Vec<Object>> {
 
 fn installation_error(object: &Object, reason: &str) -> BackendError {
     BackendError::Permanent(format!(
-        "cannot install `{}`: {reason} (grant CREATE and CREATE ROUTINE on the database, or have an \
-         administrator run sql/mysql/tables.v1.sql and sql/mysql/procedures/*.v1.sql; the user \
-         also needs SELECT, INSERT, UPDATE, DELETE and EXECUTE)",
+        "cannot use or install `{}`: {reason} (grant SELECT, INSERT, UPDATE, DELETE and EXECUTE on \
+         the database; if it is not installed, also grant CREATE and CREATE ROUTINE, or have an \
+         administrator run sql/mysql/tables.v1.sql and sql/mysql/procedures/*.v1.sql)",
         object.name
     ))
 }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::config::Config;
 use super::connection::{Connection, OpenError};
+use super::expiry::Reaper;
 use super::jobs::{Job, JobQueue, Responder};
 use super::sweep::Sweeper;
 use super::worker::Worker;
@@ -41,6 +42,7 @@ impl Handle {
             events,
             jobs: JobQueue::new(incoming),
             sweeper: Sweeper::new(),
+            reaper: Reaper::default(),
             is_connected: Arc::default(),
             last_error: BackendError::transient("not connected yet"),
         };
@@ -77,6 +79,7 @@ struct Supervisor {
     events: UnboundedSender<Event>,
     jobs: JobQueue,
     sweeper: Sweeper,
+    reaper: Reaper,
     is_connected: Arc<AtomicBool>,
     last_error: BackendError,
 }
@@ -121,7 +124,9 @@ impl Supervisor {
         self.is_connected.store(true, Relaxed);
         let _ = self.events.send(Event::Reconnected);
         let worker = Worker::new(connection, &self.config, &self.events);
-        let Err(error) = worker.run(&mut self.jobs, &mut self.sweeper).await;
+        let Err(error) = worker
+            .run(&mut self.jobs, &mut self.sweeper, &mut self.reaper)
+            .await;
         self.is_connected.store(false, Relaxed);
         let _ = self.events.send(Event::Disconnected);
         error

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::batch::{self, Command};
 use super::config::Config;
 use super::connection::Connection;
+use super::expiry::Reaper;
 use super::inspect;
 use super::jobs::{Call, Inspection, Job, JobQueue, Responder};
 use super::poll::Poller;
@@ -59,7 +60,12 @@ impl<'a> Worker<'a> {
     }
 
     /// Runs until the session becomes unusable.
-    pub async fn run(mut self, jobs: &mut JobQueue, sweeper: &mut Sweeper) -> Result<Infallible> {
+    pub async fn run(
+        mut self,
+        jobs: &mut JobQueue,
+        sweeper: &mut Sweeper,
+        reaper: &mut Reaper,
+    ) -> Result<Infallible> {
         loop {
             if sweeper.due_at() <= Instant::now()
                 && let Err(error) = sweeper.run(&mut self.connection).await
@@ -67,13 +73,15 @@ impl<'a> Worker<'a> {
                 fail_if_transient(&error)?;
             }
             self.run_jobs(jobs).await?;
-            if self.next_poll() <= Instant::now() {
+            // A queued renewal goes first, and its batch includes the poll.
+            if self.next_poll() <= Instant::now() && !jobs.has_renewals() {
                 let rows = self
                     .connection
                     .query(&self.poller.statement(self.config))
                     .await?;
                 self.deliver_events(rows)?;
             }
+            self.remove_expired(reaper).await?;
             if !self.inspections.is_empty() && self.next_inspection <= Instant::now() {
                 self.inspect().await?;
             }
@@ -84,7 +92,8 @@ impl<'a> Worker<'a> {
     }
 
     fn next_poll(&self) -> Instant {
-        self.poller.next_poll(!self.tickets.is_empty())
+        self.poller
+            .next_poll(&self.tickets, self.connection.round_trip_time())
     }
 
     fn next_wakeup(&self) -> Instant {
@@ -102,7 +111,7 @@ impl<'a> Worker<'a> {
         let mut owner_bytes = 0;
         while calls.len() < batch::MAX_REQUESTS
             && owner_bytes < batch::MAX_OWNER_BYTES
-            && let Some(job) = jobs.pop()
+            && let Some(job) = jobs.pop(calls.len())
         {
             match job {
                 Job::Call(call) => match self.tickets.cached_reply(call.operation, &call.request) {
@@ -153,7 +162,7 @@ impl<'a> Worker<'a> {
             .iter()
             .map(|call| self.command(call.operation.wire_name(), &call.request))
             .collect();
-        commands.extend(self.poller.take_commands());
+        commands.extend(self.poller.take_acknowledgments());
 
         let heartbeat_due = sent_at + waiter_timeout / HEARTBEATS_PER_TIMEOUT;
         if needs_heartbeat {
@@ -163,9 +172,11 @@ impl<'a> Worker<'a> {
         self.next_heartbeat = self.next_heartbeat.min(heartbeat_due);
 
         let client_id = &self.config.client_id;
-        // The batch may hand a lock off to one of the client's own waiters.
-        let may_hand_off = |call: &Call| self.tickets.waits_for(&call.request.lock);
-        let poll = (self.next_poll() <= sent_at || calls.iter().any(may_hand_off))
+        // The batch may hand a lock off to one of the client's own waiters, or revoke its own hold.
+        let may_cause_event = |call: &Call| {
+            call.operation == Operation::Revoke || self.tickets.waits_for(&call.request.lock)
+        };
+        let poll = (self.next_poll() <= sent_at || calls.iter().any(may_cause_event))
             .then(|| self.poller.statement(self.config));
         match batch::execute(
             &mut self.connection,
@@ -252,6 +263,20 @@ impl<'a> Worker<'a> {
                 self.tickets.invalidate_waiter(ticket);
             }
             let _ = self.events.send(event);
+        }
+        Ok(())
+    }
+
+    async fn remove_expired(&mut self, reaper: &mut Reaper) -> Result<()> {
+        let rows = self.poller.take_expired();
+        match reaper
+            .run(&mut self.connection, self.config, &self.tickets, rows)
+            .await
+        {
+            // There may be a handoff to this client, or more expired rows.
+            Ok(true) => self.poller.poll_now(),
+            Ok(false) => {}
+            Err(error) => fail_if_transient(&error)?,
         }
         Ok(())
     }

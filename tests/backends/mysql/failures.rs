@@ -58,3 +58,44 @@ async fn locks_work_while_sweeps_fail() -> Result {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_work_while_an_expired_hold_cannot_be_removed() -> Result {
+    let server = Service::mysql();
+    let mut admin = Admin::connect(&server).await;
+    Client::connect(server.url()).await?.close().await;
+    admin
+        .execute(
+            "INSERT INTO lockwright_locks (lock_name, token, held_permits) VALUES ('stuck', 1, 1);
+            INSERT INTO lockwright_holds VALUES ('stuck', 'dead:1', 'dead:1', 1, 1, 1, 2, FALSE)",
+        )
+        .await;
+    for table in ["lockwright_locks", "lockwright_holds"] {
+        admin
+            .execute(&format!(
+                "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN;
+                SELECT 1 FROM {table} WHERE lock_name = 'stuck' FOR UPDATE"
+            ))
+            .await;
+        assert_locks_work(&server.url()).await?;
+        assert_eq!(admin.status("Com_kill").await, 0, "a session was blocked");
+        admin.execute("ROLLBACK").await;
+    }
+    for state in ["45000", "70100"] {
+        admin
+            .execute(&format!(
+                "DROP TRIGGER IF EXISTS fail;
+                CREATE TRIGGER fail BEFORE DELETE ON lockwright_holds FOR EACH ROW
+                    IF OLD.lock_name = 'stuck' THEN SIGNAL SQLSTATE '{state}'; END IF"
+            ))
+            .await;
+        assert_locks_work(&server.url()).await?;
+    }
+    let remaining: u64 = admin.get("SELECT COUNT(*) FROM lockwright_holds").await;
+    assert_eq!(remaining, 1);
+
+    admin.execute("DROP TRIGGER fail").await;
+    let _client = Client::connect(server.url()).await?;
+    admin.wait_until("COUNT(*) = 0 FROM lockwright_holds").await;
+    Ok(())
+}

@@ -3,6 +3,7 @@
 mod connection;
 mod failures;
 mod polling;
+mod renewals;
 mod replication;
 mod schema;
 #[cfg(feature = "tls")]
@@ -46,5 +47,7 @@ async fn assert_locks_work(url: &str) -> Result {
     guard.unlock().await?;
     let next = with_timeout("the handoff", next).await??;
     assert!(next.token() > token);
-    Ok(next.unlock().await?)
+    next.unlock().await?;
+    tokio::join!(one.close(), other.close());
+    Ok(())
 }

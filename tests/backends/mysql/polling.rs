@@ -106,6 +106,7 @@ async fn idle_waiters_share_one_poll(server: &Service, waiters: usize, names: us
     }
 
     let started = Instant::now();
+    let inserts = admin.status("Com_insert").await;
     let (requests, updates) = (
         admin.status("Questions").await,
         admin.status("Handler_update").await,
@@ -113,6 +114,7 @@ async fn idle_waiters_share_one_poll(server: &Service, waiters: usize, names: us
     sleep(3000 * MILLI).await;
     let requests = admin.status("Questions").await - requests;
     let updates = admin.status("Handler_update").await - updates;
+    let inserts = admin.status("Com_insert").await - inserts;
     let seconds = started.elapsed().as_secs();
     println!(
         "{waiters} waiters on {names} names: {requests} requests and {updates} updates in {seconds} s"
@@ -122,6 +124,8 @@ async fn idle_waiters_share_one_poll(server: &Service, waiters: usize, names: us
         "{requests} requests in {seconds} s"
     );
     assert!(updates <= seconds, "{updates} rows updated in {seconds} s");
+    // Each recheck that reaches the server locks its row with an upsert.
+    assert!(inserts < 100 * seconds, "{inserts} upserts in {seconds} s");
 
     drop(guards);
     while let Some(task) = with_timeout("a handoff", tasks.join_next()).await {

@@ -17,6 +17,7 @@ async fn is_installed_and_maintained() -> Result {
     concurrent_clients_install_and_repair(&server, &mut admin).await?;
     unused_rows_are_swept(&server, &mut admin).await?;
     tokens_rise_after_data_loss(&server, &mut admin).await?;
+    tokens_rise_while_the_clock_is_behind(&server, &mut admin).await?;
     administrator_installs_for_a_limited_user(&server, &mut admin).await?;
     #[cfg(feature = "cli")]
     doctor_reports_settings_and_permissions(&server, &mut admin).await?;
@@ -85,6 +86,22 @@ async fn tokens_rise_after_data_loss(server: &Service, admin: &mut Admin) -> Res
     Ok(())
 }
 
+async fn tokens_rise_while_the_clock_is_behind(server: &Service, admin: &mut Admin) -> Result {
+    let mut previous = 4_000_000_000_000_000;
+    admin.execute(&format!("INSERT INTO lockwright_locks (lock_name, token) VALUES ('lockwright/ahead', {previous})")).await;
+    for names in [&["ahead"][..], &["ahead", "other"], &["ahead"]] {
+        // Connecting also sweeps.
+        let guard = Client::connect(server.url())
+            .await?
+            .lock_all(names.iter().copied())
+            .await?;
+        assert!(guard.token() > previous, "{names:?}");
+        previous = guard.token();
+        guard.unlock().await?;
+    }
+    Ok(())
+}
+
 async fn administrator_installs_for_a_limited_user(server: &Service, admin: &mut Admin) -> Result {
     admin
         .execute(
@@ -120,6 +137,15 @@ async fn doctor_reports_settings_and_permissions(server: &Service, admin: &mut A
         anyhow::Ok(())
     };
     doctor(true, "commits are flushed to disk")?;
+    // MySQL generates a certificate when it is installed.
+    doctor(
+        true,
+        if cfg!(feature = "tls") {
+            for_server("without TLS", "with TLSv1")
+        } else {
+            "without TLS"
+        },
+    )?;
     admin
         .execute("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
         .await;

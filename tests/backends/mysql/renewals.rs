@@ -1,0 +1,50 @@
+//! Renewals share one connection, which has no pipelining, with polls and other requests.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use lockwright::Client;
+use tokio::time::sleep;
+
+use crate::support::service::Service;
+use crate::support::slow_link::SlowLink;
+use crate::support::time::with_timeout;
+use crate::{MILLI, Result};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn polls_on_a_slow_link_lose_no_lease() -> Result {
+    const LEASE: Duration = Duration::from_secs(2);
+    let server = Service::mysql();
+    let link = SlowLink::to(server.port());
+    let client = Client::connect(server.url_at(link.port())).await?;
+    link.set_round_trip(400 * MILLI);
+    let mut guards = Vec::new();
+    for name in ["a", "b", "c"] {
+        guards.push(client.lock(name).lease(LEASE).await?);
+    }
+    sleep(4 * LEASE).await;
+    try_join_all(guards.into_iter().map(lockwright::Guard::unlock)).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backlog_of_renewals_does_not_starve_other_requests() -> Result {
+    let server = Service::mysql();
+    let link = SlowLink::to(server.port());
+    let client = Client::connect(server.url_at(link.port())).await?;
+    let acquire = |index| {
+        client
+            .lock(format!("held {index}"))
+            .lease(8000 * MILLI)
+            .lock()
+    };
+    let _guards = try_join_all((0..7 * 64).map(acquire)).await?;
+    // Renewing all of them now takes longer than the interval between renewals.
+    link.set_round_trip(550 * MILLI);
+    sleep(4000 * MILLI).await;
+    with_timeout("the lock", client.lock("other").lock())
+        .await?
+        .unlock()
+        .await?;
+    Ok(())
+}
