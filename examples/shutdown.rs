@@ -35,5 +35,6 @@ async fn main() -> Result<()> {
 
     let is_free = next.lock("jobs").try_lock().await?.is_some();
     println!("lock is free after shutdown: {is_free}");
+    next.close().await;
     Ok(())
 }
