@@ -14,6 +14,7 @@ use crate::support::worker::Worker;
 use crate::{MILLI, Result};
 
 #[test]
+#[ignore = "long: run by scripts/nightly services"]
 fn survives_faults() -> Result {
     run_fault_scenarios("redisson::survives_faults", Service::redisson)
 }

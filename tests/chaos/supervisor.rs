@@ -22,7 +22,7 @@ use crate::workload::{self, DIRECTED_TASK, WorkerConfig};
 use crate::{LEASE, MILLI, TASKS, WORKERS, checker};
 
 /// A default run starts no further round after this time.
-const BRIEF_RUN: Duration = Duration::from_secs(20);
+const BRIEF_RUN: Duration = Duration::from_secs(10);
 
 /// Long enough to indicate a hang rather than a busy machine.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(45);

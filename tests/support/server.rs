@@ -202,8 +202,17 @@ pub fn until_ready(mut child: Child, log: impl Read + Send + 'static) -> Option<
         .iter()
         .any(|marker| line.contains(marker))
     };
-    let ready = lines.by_ref().map_while(Result::ok).any(is_ready);
+    let mut startup_log = Vec::new();
+    let ready = lines
+        .by_ref()
+        .map_while(Result::ok)
+        .inspect(|line| startup_log.push(line.clone()))
+        .any(is_ready);
     if !ready {
+        eprintln!(
+            "the server exited during startup:\n{}",
+            startup_log.join("\n")
+        );
         let _ = child.kill();
         let _ = child.wait();
         return None;

@@ -55,6 +55,7 @@ fn metric(server: &Service, name: &str) -> Result<u64> {
 }
 
 #[test]
+#[ignore = "long: run by scripts/nightly services"]
 fn survives_faults() -> Result {
     run_fault_scenarios("etcd::survives_faults", Service::etcd)
 }

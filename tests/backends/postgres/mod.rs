@@ -29,6 +29,7 @@ use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[test]
+#[ignore = "long: run by scripts/nightly services"]
 fn survives_faults() -> Result {
     run_fault_scenarios("postgres::survives_faults", Service::postgres)
 }

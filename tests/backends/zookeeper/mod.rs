@@ -23,6 +23,7 @@ use crate::support::worker::{self, Worker};
 use crate::{MILLI, Result};
 
 #[test]
+#[ignore = "long: run by scripts/nightly services"]
 fn survives_faults() -> Result {
     run_fault_scenarios("zookeeper::survives_faults", Service::zookeeper)
 }
