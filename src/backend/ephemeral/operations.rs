@@ -168,7 +168,7 @@ impl Operations {
             // A node cannot bypass the queue, so the owner would wait for itself.
             return Some(Err(BackendError::Permanent(format!(
                 "the {} backend does not support upgrading lock {:?} or re-entering it \
-                 from another client (acquire it once and pass the guard down)",
+                 from another client (acquire it only in the outermost caller)",
                 self.coordinator.capabilities().name,
                 request.lock,
             ))));

@@ -69,7 +69,7 @@ async fn compaction(connection: &Connection, keys: &Keys) -> Result<Check> {
     match connection.range(oldest).await {
         Ok(_) => Ok(Check::Warning(
             "etcd has never been compacted, and lock history will fill its quota \
-             (set --auto-compaction-retention)"
+             (set --auto-compaction-retention, or wait for its first period to pass)"
                 .to_owned(),
         )),
         Err(error) if is_compacted(&error) => Ok(Check::Passed(

@@ -41,6 +41,11 @@ pub fn classify(error: Error) -> BackendError {
         .any(|class| code.starts_with(class))
     {
         BackendError::transient(db_error.message())
+    } else if *db_error.code() == SqlState::INSUFFICIENT_PRIVILEGE {
+        BackendError::Permanent(format!(
+            "{} (see the GRANT statements in docs/backends/postgres.md)",
+            db_error.message()
+        ))
     } else {
         BackendError::permanent(db_error.message())
     }
