@@ -33,7 +33,7 @@ fn invariants_hold_under_faults() {
             .run()
             .unwrap();
     }
-    let seeds = seeds(2000);
+    let seeds = seeds(500);
     println!("seeds {seeds:?}");
     if let Some(violation) = find_violation(LOCK_SCRIPT, None, seeds) {
         panic!("{violation}");

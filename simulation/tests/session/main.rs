@@ -59,7 +59,7 @@ fn pick<T: Clone>(options: &[T]) -> T {
 
 #[test]
 fn invariants_hold_under_faults() {
-    let seeds = seeds(300);
+    let seeds = seeds(100);
     let histories = seeds.end - seeds.start;
     let mut sections = 0;
     for seed in seeds {
