@@ -66,35 +66,44 @@ async fn locks_work_while_an_expired_hold_cannot_be_removed() -> Result {
     Client::connect(server.url()).await?.close().await;
     admin
         .execute(
-            "INSERT INTO lockwright_locks (lock_name, token, held_permits) VALUES ('stuck', 1, 1);
-            INSERT INTO lockwright_holds VALUES ('stuck', 'dead:1', 'dead:1', 1, 1, 1, 2, FALSE)",
+            "INSERT INTO lockwright_locks (lock_name, token, held_permits) VALUES ('stuck', 1, 1)",
         )
         .await;
-    for table in ["lockwright_locks", "lockwright_holds"] {
+    let lock_row = |table| {
+        format!(
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN;
+            SELECT 1 FROM {table} WHERE lock_name = 'stuck' FOR UPDATE"
+        )
+    };
+    let fail_deletes = |state| {
+        format!(
+            "CREATE TRIGGER fail BEFORE DELETE ON lockwright_holds FOR EACH ROW
+                IF OLD.lock_name = 'stuck' THEN SIGNAL SQLSTATE '{state}'; END IF"
+        )
+    };
+    for obstacle in [
+        lock_row("lockwright_locks"),
+        lock_row("lockwright_holds"),
+        fail_deletes("45000"),
+        fail_deletes("70100"),
+    ] {
+        // The previous clients must not remove the hold before the obstacle is in place.
         admin
-            .execute(&format!(
-                "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN;
-                SELECT 1 FROM {table} WHERE lock_name = 'stuck' FOR UPDATE"
-            ))
+            .wait_until("COUNT(*) = 1 FROM information_schema.processlist WHERE db = 'app'")
             .await;
-        assert_locks_work(&server.url()).await?;
-        assert_eq!(admin.status("Com_kill").await, 0, "a session was blocked");
-        admin.execute("ROLLBACK").await;
-    }
-    for state in ["45000", "70100"] {
         admin
-            .execute(&format!(
-                "DROP TRIGGER IF EXISTS fail;
-                CREATE TRIGGER fail BEFORE DELETE ON lockwright_holds FOR EACH ROW
-                    IF OLD.lock_name = 'stuck' THEN SIGNAL SQLSTATE '{state}'; END IF"
-            ))
+            .execute("REPLACE INTO lockwright_holds VALUES ('stuck', 'x:1', 'x:1', 1, 1, 1, 2, 0)")
             .await;
+        admin.execute(&obstacle).await;
         assert_locks_work(&server.url()).await?;
+        if obstacle.contains("FOR UPDATE") {
+            assert_eq!(admin.status("Com_kill").await, 0, "a session was blocked");
+        }
+        let remaining: u64 = admin.get("SELECT COUNT(*) FROM lockwright_holds").await;
+        assert_eq!(remaining, 1, "{obstacle}");
+        admin.execute("ROLLBACK; DROP TRIGGER IF EXISTS fail").await;
     }
-    let remaining: u64 = admin.get("SELECT COUNT(*) FROM lockwright_holds").await;
-    assert_eq!(remaining, 1);
 
-    admin.execute("DROP TRIGGER fail").await;
     let _client = Client::connect(server.url()).await?;
     admin.wait_until("COUNT(*) = 0 FROM lockwright_holds").await;
     Ok(())
