@@ -63,7 +63,12 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
             } else {
                 server.port()
             };
-            for library in libraries().filter(|library| library.supports(row.workload)) {
+            // In a fixed order, one library would always follow the JVM and its background threads.
+            let mut order: Vec<_> = libraries()
+                .filter(|library| library.supports(row.workload))
+                .collect();
+            fastrand::shuffle(&mut order);
+            for library in order {
                 // One library's keys must not expire on another's time.
                 server.connection().ok(&["FLUSHALL"]);
                 let cpu_before = server.cpu_seconds();
