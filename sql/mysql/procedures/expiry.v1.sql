@@ -50,7 +50,8 @@ attempt: BEGIN
     IF v_locked = 0 THEN
         SELECT COUNT(*) INTO v_rows FROM lockwright_locks WHERE lock_name = p_lock;
         IF v_rows > 0 THEN LEAVE attempt; END IF;
-        INSERT INTO lockwright_locks (lock_name, token) VALUES (p_lock, 0)
+        CALL lockwright_now_v1(v_now);
+        INSERT INTO lockwright_locks (lock_name, token) VALUES (p_lock, v_now - 64)
             ON DUPLICATE KEY UPDATE token = token;
     END IF;
     SELECT COUNT(*) INTO v_rows FROM lockwright_holds WHERE lock_name = p_lock;

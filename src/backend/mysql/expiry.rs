@@ -21,16 +21,18 @@ pub struct Expired {
     pub client_id: String,
 }
 
-/// Outlives a session, so that a removal that ends one does not also end the next.
+/// Kept across reconnects, so that a removal that always fails cannot break every new session.
 #[derive(Default)]
 pub struct Reaper {
-    failed_at: Option<Instant>,
+    /// A single failure may be only a dropped connection, and causes no pause.
+    last_attempt_failed: bool,
+    paused_at: Option<Instant>,
 }
 
 impl Reaper {
     /// Returns whether any lock was processed. The server skips those whose rows are locked.
     ///
-    /// For a while after a failure, only the locks that this client waits for are attempted.
+    /// For a while after two consecutive failures, only the locks that this client waits for are attempted.
     pub async fn run(
         &mut self,
         connection: &mut Connection,
@@ -39,7 +41,7 @@ impl Reaper {
         rows: impl IntoIterator<Item = Expired>,
     ) -> Result<bool> {
         let is_paused = self
-            .failed_at
+            .paused_at
             .is_some_and(|time| time.elapsed() < DELAY_AFTER_FAILURE);
         let is_awaited = |key: &str| {
             config
@@ -64,14 +66,18 @@ impl Reaper {
         )
         .await
         {
-            Ok(outcome) => Ok(outcome.replies.iter().any(|reply| reply == "done")),
+            Ok(outcome) => {
+                self.last_attempt_failed = false;
+                Ok(outcome.replies.iter().any(|reply| reply == "done"))
+            }
             Err(error) => {
                 if !is_paused {
                     tracing::warn!(
                         "cannot remove expired rows from the lockwright tables: {error}"
                     );
-                    self.failed_at = Some(Instant::now());
+                    self.paused_at = self.last_attempt_failed.then(Instant::now);
                 }
+                self.last_attempt_failed = true;
                 Err(error)
             }
         }

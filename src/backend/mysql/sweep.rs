@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const DELAY_AFTER_FAILURE: Duration = Duration::from_secs(60);
 const MAX_ROWS: usize = 200;
 
-/// Outlives a session, so that a sweep that ends one does not also end the next.
+/// Kept across reconnects, so that a sweep that always fails cannot break every new session.
 pub struct Sweeper {
     due_at: Instant,
 }

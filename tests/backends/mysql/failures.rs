@@ -108,3 +108,25 @@ async fn locks_work_while_an_expired_hold_cannot_be_removed() -> Result {
     admin.wait_until("COUNT(*) = 0 FROM lockwright_holds").await;
     Ok(())
 }
+
+#[tokio::test]
+async fn expiry_resumes_after_one_failure() -> Result {
+    let server = Service::mysql();
+    Client::connect(server.url()).await?.close().await;
+    let mut admin = Admin::connect(&server).await;
+    admin
+        .wait_until("COUNT(*) = 1 FROM information_schema.processlist WHERE db = 'app'")
+        .await;
+    let next_session: u64 = admin.get("SELECT CONNECTION_ID() + 1").await;
+    admin
+        .execute(&format!(
+            "INSERT INTO lockwright_holds VALUES ('expired', 'x:1', 'x:1', 1, 1, 1, 2, 0);
+            CREATE TRIGGER fail BEFORE DELETE ON lockwright_holds FOR EACH ROW
+                IF CONNECTION_ID() = {next_session} THEN SIGNAL SQLSTATE '70100'; END IF"
+        ))
+        .await;
+    // A fallback from TLS would use a second session ID.
+    let _client = Client::connect(format!("{}?ssl-mode=DISABLED", server.url())).await?;
+    admin.wait_until("COUNT(*) = 0 FROM lockwright_holds").await;
+    Ok(())
+}
