@@ -111,8 +111,12 @@ fn installation_error(error: Error) -> BackendError {
              sql/lock/*.v2.sql and sql/upgrade.v2.sql in one transaction"
         }
     };
+    // `classify` may append a remedy that does not apply to an installation.
+    let reason = error
+        .as_db_error()
+        .map_or_else(|| error.to_string(), |error| error.message().to_owned());
     match classify(error) {
-        BackendError::Permanent(reason) => BackendError::Permanent(format!(
+        BackendError::Permanent(_) => BackendError::Permanent(format!(
             "cannot install the schema \"lockwright\": {reason} ({remedy})"
         )),
         transient => transient,
