@@ -10,6 +10,9 @@ use crate::{LOCK_KEY, MILLI, Micros, QUEUE_KEY, SECOND};
 
 /// The expiry of a kept hold sends no message, so waiters notice it only at their next recheck.
 const KEPT_EXPIRY_SLACK: Micros = 2 * SECOND;
+/// The server may discard a token only once its clock, from which the next token derives, is this
+/// far past it.
+const TOKEN_RETENTION: Micros = 45 * SECOND;
 
 #[derive(Clone, Debug)]
 pub struct Hold {
@@ -35,7 +38,8 @@ struct KeptHold {
 /// The lock as stored on the server.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    token: i64,
+    /// `None` if the hash does not exist.
+    token: Option<i64>,
     queue: Vec<String>,
     holds: BTreeMap<String, Hold>,
 }
@@ -45,7 +49,7 @@ impl Snapshot {
         let mut snapshot = Self::default();
         for (ticket, value) in db.keys.get(LOCK_KEY).iter().flat_map(|hash| &hash.fields) {
             match value.splitn(4, ' ').collect::<Vec<_>>()[..] {
-                [token] => snapshot.token = number(token),
+                [token] => snapshot.token = Some(number(token)),
                 [_, permits, _, owner] if permits != "0" => {
                     let permits = permits
                         .split_once('/')
@@ -149,12 +153,7 @@ impl Checker {
             ));
         }
         self.track_kept_holds(now, call, reply);
-
-        let (token, highest) = (self.snapshot.token, self.highest_stored_token);
-        if token != before.token && token < highest + TOKENS_PER_GRANT {
-            self.report(format!("token {token} was issued after {highest}"));
-        }
-        self.highest_stored_token = highest.max(token);
+        self.check_stored_token(before.token, db.now_us);
 
         if !db.all_keys_expire() {
             self.report("a key has no expiry");
@@ -163,6 +162,20 @@ impl Checker {
             && let Err(violation) = self.snapshot.check_fifo(&before, ticket)
         {
             self.report(violation);
+        }
+    }
+
+    fn check_stored_token(&mut self, before: Option<i64>, server_time: Micros) {
+        let highest = self.highest_stored_token;
+        if let Some(token) = self.snapshot.token {
+            if Some(token) != before && token < highest + TOKENS_PER_GRANT {
+                self.report(format!("token {token} was issued after {highest}"));
+            }
+            self.highest_stored_token = highest.max(token);
+        } else if let Some(token) = before
+            && server_time < token + TOKEN_RETENTION
+        {
+            self.report(format!("token {token} was discarded at {server_time}"));
         }
     }
 

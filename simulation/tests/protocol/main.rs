@@ -40,6 +40,15 @@ fn invariants_hold_under_faults() {
     }
 }
 
+/// In this history, two clock steps expire the hash while the lock is held.
+#[test]
+fn tokens_rise_after_the_hash_expires() {
+    assert_eq!(
+        History::new(LOCK_SCRIPT, None, 428_454_576_957).run(),
+        Ok(())
+    );
+}
+
 /// Runs histories on all cores, and returns the first violation with its seed.
 fn find_violation(
     script: &str,

@@ -74,6 +74,17 @@ fn script_tokens_ignore_the_clock() {
 }
 
 #[test]
+fn script_release_discards_the_token() {
+    let script = mutate_script(
+        "caller_ticket, kept_ticket(caller_ticket)) > 0",
+        "caller_ticket, kept_ticket(caller_ticket), 'token') > 0",
+    );
+    let violation =
+        find_violation(&script, None, [0].into_iter()).expect("the checker missed the bug");
+    assert!(violation.contains("was discarded"), "{violation}");
+}
+
+#[test]
 fn script_try_bypasses_the_queue() {
     let script = mutate_script(
         "is_reentry or not head",
