@@ -110,7 +110,10 @@ CREATE PROCEDURE lockwright_now_v1(OUT p_now BIGINT) SQL SECURITY INVOKER COMMEN
     SET p_now = TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))//
 
 -- The server would let a privileged user write to a demoted primary, and any user read from it.
+-- Also stops a session that its client has replaced, and is about to kill.
 CREATE PROCEDURE lockwright_require_primary_v1() SQL SECURITY INVOKER COMMENT 'lockwright v1'
     IF CAST(@@read_only AS BINARY) NOT IN ('0', 'OFF') THEN
         SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = 'the server is read-only';
+    ELSEIF IS_USED_LOCK(CONCAT('lockwright:replaced:', CONNECTION_ID())) THEN
+        SIGNAL SQLSTATE '70100' SET MESSAGE_TEXT = 'the client has replaced this session';
     END IF//

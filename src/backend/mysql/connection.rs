@@ -12,8 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::config::Config;
 use super::error::{self, classify, server_code};
-use super::schema;
-
+use super::{previous_session, schema};
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
@@ -64,22 +63,22 @@ impl Connection {
             response_times: Default::default(),
         };
         connection.configure().await?;
-        connection
-            .replace_previous_session(&config.client_id)
-            .await?;
+        previous_session::replace(&mut connection, &config.client_id).await?;
         schema::prepare(&mut connection).await?;
         Ok(connection)
     }
 
     /// Overrides every server default that affects the procedures, and checks the server's role.
     async fn configure(&mut self) -> Result<(), OpenError> {
-        // Ends a blocked statement even if its client never returns.
-        let lock_wait = self.response_timeout.as_secs() + 1;
+        // Ends a blocked statement even if its client never returns. MariaDB's statement timeout is
+        // disabled, because it would also interrupt the wait for a replica.
+        let wait = self.response_timeout.as_secs() + 1;
         let sql = format!(
             "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION',
                 autocommit = 1, completion_type = 0, sql_safe_updates = 0, sql_big_selects = 1,
                 sql_select_limit = 18446744073709551615, wait_timeout = {IDLE_TIMEOUT_SECONDS},
-                innodb_lock_wait_timeout = {lock_wait}, lock_wait_timeout = {lock_wait};
+                innodb_lock_wait_timeout = {wait}, lock_wait_timeout = {wait},
+                net_write_timeout = {wait} /*M! , max_statement_time = 0 */;
             SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE"
         );
         self.query::<Row>(&sql).await?;
@@ -93,35 +92,6 @@ impl Connection {
         // The packet also holds a command byte.
         self.max_statement_bytes = max_packet.saturating_sub(2);
         Ok(schema::require_supported_server(&version)?)
-    }
-
-    /// Terminates this client's previous session and waits until it has ended.
-    ///
-    /// The server does not notice that a blocked session's socket was closed. Each session holds a
-    /// named lock, by which its successor finds it. Session IDs are reused after a restart, so
-    /// remembering the ID would not be safe.
-    async fn replace_previous_session(&mut self, client_id: &str) -> Result<()> {
-        // The full ID could exceed the 64-character limit. Its suffix is random and hexadecimal.
-        let suffix = client_id.rsplit('-').next().unwrap_or_default();
-        let name = format!("'lockwright:{suffix}'");
-        let claim = |seconds| format!("SELECT GET_LOCK({name}, {seconds}) IS TRUE");
-        if self.query::<bool>(&claim(0)).await? == [true] {
-            return Ok(());
-        }
-        let kill =
-            format!("SET @previous = COALESCE(IS_USED_LOCK({name}), 0); KILL CONNECTION @previous");
-        // The server refuses if that session has just ended, or is running another user's trigger.
-        if let Err(error) = self.execute(&kill).await
-            && server_code(&error).is_none()
-        {
-            return Err(classify(error));
-        }
-        if self.query::<bool>(&claim(1)).await? == [true] {
-            return Ok(());
-        }
-        Err(BackendError::transient(
-            "the server is still executing an earlier request",
-        ))
     }
 
     /// Returns the shortest recent response time, which ignores an occasional slow statement.
@@ -140,15 +110,14 @@ impl Connection {
                 self.max_statement_bytes
             )));
         }
-        let mut retries = 0..MAX_DEADLOCK_RETRIES;
-        loop {
-            match self.execute(sql).await {
-                Err(error)
-                    if server_code(&error) == Some(error::DEADLOCK) && retries.next().is_some() => {
-                }
-                result => return decode_rows(result.map_err(classify)?),
+        let mut result = self.execute(sql).await;
+        for _ in 0..MAX_DEADLOCK_RETRIES {
+            if result.as_ref().err().and_then(server_code) != Some(error::DEADLOCK) {
+                break;
             }
+            result = self.execute(sql).await;
         }
+        decode_rows(result.map_err(classify)?)
     }
 
     /// Runs a statement once. Each row restarts the timeout.

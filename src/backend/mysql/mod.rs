@@ -21,6 +21,7 @@ mod inspect;
 mod jobs;
 mod keys;
 mod poll;
+mod previous_session;
 mod schema;
 mod supervisor;
 mod sweep;

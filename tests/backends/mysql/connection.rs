@@ -4,6 +4,8 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
 use lockwright::{Client, LockError};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
 
 use super::{assert_refused, url};
 use crate::support::mysql::{Admin, for_server};
@@ -19,6 +21,8 @@ async fn follows_the_connection_policy() -> Result {
     password_is_checked_and_can_rotate(&server, &mut admin).await?;
     unsupported_plugin_is_refused(&server, &mut admin).await;
     stall_does_not_accumulate_sessions(&server, &mut admin).await?;
+    idle_previous_session_is_killed(&server, &mut admin).await?;
+    replaced_session_cannot_write(&server, &mut admin).await?;
     slow_server_keeps_its_connection(&server, &mut admin).await?;
     client_follows_the_writable_host(&server, &mut admin).await
 }
@@ -74,7 +78,7 @@ async fn stall_does_not_accumulate_sessions(server: &Service, admin: &mut Admin)
         .lease(3000 * MILLI)
         .unavailable_after(60_000 * MILLI)
         .await?;
-    // No server timeout ends this stall, and MariaDB does not let the user kill root's trigger.
+    // No server timeout ends this stall.
     admin
         .execute(
             "DO GET_LOCK('stall', 0);
@@ -92,6 +96,51 @@ async fn stall_does_not_accumulate_sessions(server: &Service, admin: &mut Admin)
         .execute("DO RELEASE_LOCK('stall'); DROP TRIGGER stall")
         .await;
     Ok(with_timeout("the lock", acquire).await??.unlock().await?)
+}
+
+async fn idle_previous_session_is_killed(server: &Service, admin: &mut Admin) -> Result {
+    admin
+        .execute("CREATE USER idle; GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON app.* TO idle")
+        .await;
+    let proxy = Proxy::to(server.port());
+    let client = Client::connect(server.url_at(proxy.port()).replace("root", "idle")).await?;
+    let guard = client.lock("idle").await?;
+    let client_id = client
+        .inspect("idle")
+        .await?
+        .remove(0)
+        .holders
+        .remove(0)
+        .client;
+    let suffix = client_id.rsplit('-').next().unwrap();
+
+    // Stands in for a session whose connection is half-open.
+    let mut previous =
+        Conn::from_url(server.url().replace("root", "idle") + "?prefer_socket=false").await?;
+    proxy.refuse(true);
+    proxy.disconnect();
+    previous
+        .query_drop(format!("DO GET_LOCK('lockwright:{suffix}', 20)"))
+        .await?;
+    proxy.refuse(false);
+    client.inspect("idle").await?;
+    assert!(previous.ping().await.is_err());
+    Ok(guard.unlock().await?)
+}
+
+async fn replaced_session_cannot_write(server: &Service, admin: &mut Admin) -> Result {
+    let mut session = Conn::from_url(server.url() + "?prefer_socket=false").await?;
+    let write = "CALL lockwright_write_fenced_v1('replaced', 1, 'value')";
+    session.query_drop(write).await?;
+    admin
+        .execute(&format!(
+            "DO GET_LOCK('lockwright:replaced:{}', 0)",
+            session.id()
+        ))
+        .await;
+    let error = session.query_drop(write).await.unwrap_err();
+    assert!(error.to_string().contains("has replaced"), "{error}");
+    Ok(())
 }
 
 async fn slow_server_keeps_its_connection(server: &Service, admin: &mut Admin) -> Result {

@@ -1,13 +1,19 @@
 //! Writes that must reach a replica, and `doctor`'s replication checks. Failovers are in `tests/chaos`.
 
 use lockwright::Client;
+use tokio::time::sleep;
 
-use crate::Result;
 use crate::support::mysql::{Admin, for_server};
+use crate::support::proxy::Proxy;
 use crate::support::service::Service;
+use crate::support::time::{eventually, with_timeout};
+use crate::{MILLI, Result};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retries_are_replicated_and_settings_are_checked() -> Result {
+fn semisync_prefix() -> &'static str {
+    for_server("rpl_semi_sync_master", "rpl_semi_sync_source")
+}
+
+async fn start_with_binary_log() -> Service {
     let mut server = Service::mysql();
     Admin::connect(&server)
         .await
@@ -17,6 +23,57 @@ async fn retries_are_replicated_and_settings_are_checked() -> Result {
         ))
         .await;
     server.restart();
+    server
+}
+
+/// On MariaDB, one session waits for the replica on behalf of its whole commit group. Interrupting
+/// it would acknowledge the grants of the other sessions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_grant_is_acknowledged_without_a_replica() -> Result {
+    const CLIENTS: usize = 8;
+    let server = start_with_binary_log().await;
+    let mut admin = Admin::connect(&server).await;
+    let prefix = semisync_prefix();
+    for statement_timeout in ["0", "0.5"] {
+        let setting = format!("SET GLOBAL max_statement_time = {statement_timeout}");
+        admin.execute(for_server(&setting, "DO 0")).await;
+        let proxy = Proxy::to(server.port());
+        let url = server.url_at(proxy.port()) + "?lease=6s&unavailable_after=60s";
+        let mut clients = Vec::new();
+        for _ in 0..CLIENTS {
+            clients.push(Client::connect(&url).await?);
+        }
+        admin
+            .execute(&format!(
+                "SET GLOBAL {prefix}_wait_point = AFTER_SYNC, GLOBAL {prefix}_timeout = 4294967295,
+                    GLOBAL {prefix}_enabled = ON"
+            ))
+            .await;
+        let mut acquires = Vec::new();
+        for (index, client) in clients.iter().enumerate() {
+            acquires.push(tokio::spawn(client.lock(index.to_string()).lock()));
+            // A group's leader then times out while its followers are still connected.
+            sleep(150 * MILLI).await;
+        }
+        eventually("repeated reconnects", || proxy.connections() > 3 * CLIENTS).await;
+        assert!(
+            !acquires.iter().any(|acquire| acquire.is_finished()),
+            "granted without a replica, with max_statement_time = {statement_timeout}"
+        );
+
+        admin
+            .execute(&format!("SET GLOBAL {prefix}_enabled = OFF"))
+            .await;
+        for acquire in acquires {
+            with_timeout("the lock", acquire).await??.unlock().await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retries_are_replicated_and_settings_are_checked() -> Result {
+    let server = start_with_binary_log().await;
     let mut admin = Admin::connect(&server).await;
     repeated_resize_is_logged(&server, &mut admin).await?;
     #[cfg(feature = "cli")]
@@ -44,7 +101,7 @@ async fn repeated_resize_is_logged(server: &Service, admin: &mut Admin) -> Resul
 
 #[cfg(feature = "cli")]
 async fn doctor_reports_unsafe_replication(server: &Service, admin: &mut Admin) -> Result {
-    let prefix = for_server("rpl_semi_sync_master", "rpl_semi_sync_source");
+    let prefix = semisync_prefix();
     admin
         .execute(&format!(
             "SET GLOBAL sync_binlog = 0, GLOBAL {prefix}_enabled = OFF"
