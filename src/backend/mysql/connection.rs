@@ -22,7 +22,8 @@ const IDLE_TIMEOUT_SECONDS: usize = 60;
 /// The protocol's limit. Replies are accepted up to this size.
 const MAX_PACKET_BYTES: usize = 1 << 30;
 
-/// A large statement gets extra time, for an upload at this rate.
+/// A large statement gets extra time, for an upload at this rate. Renewals wait behind it, so the
+/// timeout is at most doubled.
 const UPLOAD_BYTES_PER_SECOND: f64 = 1e6;
 
 const MAX_DEADLOCK_RETRIES: usize = 5;
@@ -123,7 +124,7 @@ impl Connection {
     /// Runs a statement once. Each row restarts the timeout.
     pub async fn execute(&mut self, sql: &str) -> Result<Vec<Row>, Error> {
         let upload = Duration::from_secs_f64(sql.len() as f64 / UPLOAD_BYTES_PER_SECOND);
-        let limit = self.response_timeout + upload;
+        let limit = self.response_timeout + upload.min(self.response_timeout);
         let sent_at = Instant::now();
         let mut result = within(limit, self.conn.query_iter(sql)).await?;
         self.response_times.rotate_right(1);

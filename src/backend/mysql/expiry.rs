@@ -32,7 +32,8 @@ pub struct Reaper {
 impl Reaper {
     /// Returns whether any lock was processed. The server skips those whose rows are locked.
     ///
-    /// For a while after two consecutive failures, only the locks that this client waits for are attempted.
+    /// For a while after two consecutive failures, only the locks that this client waits for are
+    /// attempted.
     pub async fn run(
         &mut self,
         connection: &mut Connection,

@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use lockwright::Client;
 use tokio::time::sleep;
 
+use crate::support::proxy::{Fault, Proxy};
 use crate::support::service::Service;
 use crate::support::slow_link::SlowLink;
 use crate::support::time::with_timeout;
@@ -47,4 +48,18 @@ async fn backlog_of_renewals_does_not_starve_other_requests() -> Result {
         .unlock()
         .await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unanswered_large_write_loses_no_lease() -> Result {
+    let server = Service::mysql();
+    let proxy = Proxy::to(server.port());
+    let url = server.url_at(proxy.port()) + "?ssl-mode=DISABLED&lease=7s";
+    let client = Client::connect(url).await?;
+    let guard = client.lock("a").await?;
+    proxy.inject("write_fenced", Fault::Drop, 1);
+    let value = "x".repeat(4_000_000);
+    client.fenced("a").set(guard.token(), &value).await?;
+    assert_eq!(proxy.clear_faults(), 0);
+    Ok(guard.unlock().await?)
 }
