@@ -27,6 +27,24 @@ pub async fn resolve_all(address: &HostPort) -> io::Result<Vec<SocketAddr>> {
         .collect())
 }
 
+/// The address of the previous connection. One name can stand for several servers, and a hung
+/// server still accepts connections, so a reconnect tries the others first.
+#[derive(Clone, Default)]
+#[allow(dead_code, reason = "Redis and PostgreSQL do not use it")]
+pub struct LastAddress(Option<SocketAddr>);
+
+#[allow(dead_code, reason = "Redis and PostgreSQL do not use it")]
+impl LastAddress {
+    pub fn set(&mut self, address: SocketAddr) {
+        self.0 = Some(address);
+    }
+
+    pub fn move_to_back(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        addresses.sort_by_key(|address| Some(*address) == self.0);
+        addresses
+    }
+}
+
 /// Runs a blocking call on its own thread. A runtime waits for its blocking pool when it shuts
 /// down, so a hung resolver would delay process exit there.
 async fn run_detached<T: Send + 'static>(

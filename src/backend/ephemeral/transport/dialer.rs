@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::backend::net;
+use crate::backend::net::{self, LastAddress};
 use crate::backend::options::{BackendOptions, Transport};
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, Result};
@@ -48,7 +48,7 @@ const ADDRESS_STAGGER: Duration = Duration::from_millis(50);
 pub struct Dialer {
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
-    last_address: Option<SocketAddr>,
+    last_address: LastAddress,
 }
 
 #[cfg_attr(not(feature = "tls"), allow(unused_variables))]
@@ -59,7 +59,7 @@ impl Dialer {
             #[cfg(feature = "tls")]
             Transport::Tls => Ok(Self {
                 tls: Some(TlsOptions::from_url(url)?),
-                last_address: None,
+                last_address: LastAddress::default(),
             }),
             #[cfg(not(feature = "tls"))]
             Transport::Tls => Err(crate::backend::options::missing_feature("tls")),
@@ -90,14 +90,13 @@ impl Dialer {
         Ok(Box::new(stream))
     }
 
-    /// Races the addresses of a host. One name can stand for all members, and a hung member still
-    /// accepts connections, so the address of the previous connection starts last.
+    /// Races the addresses of a host. That of the previous connection starts last.
     async fn connect_to_any(&mut self, mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         if addresses.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
         fastrand::shuffle(&mut addresses);
-        addresses.sort_by_key(|address| Some(*address) == self.last_address);
+        let addresses = self.last_address.move_to_back(addresses);
         let attempts = addresses.into_iter().zip(0..).map(|(address, rank)| {
             Box::pin(async move {
                 sleep(ADDRESS_STAGGER * rank).await;
@@ -106,7 +105,7 @@ impl Dialer {
         });
         let (stream, _) = select_ok(attempts).await?;
         stream.set_nodelay(true)?;
-        self.last_address = stream.peer_addr().ok();
+        self.last_address.set(stream.peer_addr()?);
         Ok(stream)
     }
 }
@@ -141,10 +140,11 @@ mod tests {
         ];
         let addresses = vec![listeners[0].local_addr()?, listeners[1].local_addr()?];
         let mut dialer = Dialer::default();
+        let mut previous = None;
         for _ in 0..10 {
-            let previous = dialer.last_address;
             let stream = dialer.connect_to_any(addresses.clone()).await?;
-            assert_ne!(Some(stream.peer_addr()?), previous);
+            let address = stream.peer_addr()?;
+            assert_ne!(previous.replace(address), Some(address));
         }
         Ok(())
     }
