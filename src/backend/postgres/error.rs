@@ -54,20 +54,22 @@ pub fn classify(error: Error) -> BackendError {
 /// A failure to negotiate TLS or to authenticate.
 pub struct StartupError {
     pub error: BackendError,
-    /// False for a wrong password, and for a server that is full or starting up. A plaintext retry
-    /// would expose the password and, if the cause had just passed, the whole session.
+    /// False for a wrong password, a server that is full or starting up, and a connection that is
+    /// lost after the TLS handshake. A plaintext retry would expose the password and, if the cause
+    /// had just passed, the whole session.
     pub may_be_caused_by_tls: bool,
 }
 
 impl From<Error> for StartupError {
     fn from(error: Error) -> Self {
-        let code = error.code().cloned();
+        // The driver hides the kind of an error.
+        let is_handshake_error = error.to_string().contains("TLS handshake");
+        let is_wrong_password = error.code() == Some(&SqlState::INVALID_PASSWORD);
         let error = classify_startup(error);
         let is_refusal = matches!(error, BackendError::Permanent(_));
         Self {
             error,
-            may_be_caused_by_tls: code
-                .is_none_or(|code| is_refusal && code != SqlState::INVALID_PASSWORD),
+            may_be_caused_by_tls: is_handshake_error || (is_refusal && !is_wrong_password),
         }
     }
 }

@@ -8,6 +8,8 @@ use lockwright::{Client, ConnectError};
 
 use super::database::Database;
 use crate::Result;
+use crate::support::proxy::Proxy;
+use crate::support::time::with_timeout;
 use crate::support::tls::CertificateAuthority;
 
 const ACCESS_RULES: &str = "
@@ -218,5 +220,28 @@ async fn errors_unrelated_to_tls_cause_no_plaintext_fallback() -> Result {
             .value::<bool>(&format!("SELECT bool_and(ssl) {sessions}"))
             .await?
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connection_lost_after_the_handshake_causes_no_plaintext_fallback() -> Result {
+    let database = start(&CertificateAuthority::new()).await?;
+    let proxy = Proxy::to(database.server.port());
+    let url = database.server.url_at(proxy.port());
+    // A new session reads this catalog after authentication.
+    database.execute("BEGIN; LOCK pg_db_role_setting").await?;
+    let connect = tokio::spawn(Client::connect(url.replace("postgres@", "either@")).into_future());
+    with_timeout("the session to block", async {
+        let is_blocked = "SELECT bool_or(NOT granted) FROM pg_locks";
+        while !database.value::<bool>(is_blocked).await.unwrap() {}
+    })
+    .await;
+    proxy.disconnect();
+    database.execute("COMMIT").await?;
+
+    let _client = connect.await??;
+    let is_encrypted = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid)
+        WHERE usename = 'either'";
+    assert!(database.value::<bool>(is_encrypted).await?);
     Ok(())
 }
