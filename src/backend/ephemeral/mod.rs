@@ -66,6 +66,7 @@ pub fn open(coordinator: impl Coordinator, address: String, lease: Duration) -> 
         events: sender,
         runtime,
         policy: ConnectionPolicy::for_lease(lease),
+        lease,
     };
     let backend = Arc::new(EphemeralBackend {
         coordinator,

@@ -14,8 +14,8 @@ use super::registry::{NodeState, Registry};
 use super::watcher::Watcher;
 use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{
-    BackendError, Event, Feature, Grant, HANDOFF_LEASE, MAX_LEASE, Operation, Reply, Request,
-    Result, TOKENS_PER_GRANT,
+    BackendError, Event, Feature, Grant, MAX_LEASE, Operation, Reply, Request, Result,
+    TOKENS_PER_GRANT,
 };
 
 pub struct Operations {
@@ -25,6 +25,8 @@ pub struct Operations {
     /// The client's runtime, which may outlive that of a caller.
     pub runtime: Handle,
     pub policy: ConnectionPolicy,
+    /// The client's lease. That of a `Keep` request is the duration of the kept hold.
+    pub lease: Duration,
 }
 
 /// What an acquire does if the lock is not available.
@@ -234,7 +236,7 @@ impl Operations {
     }
 
     async fn keep(&self, request: &Request) -> Result<Reply> {
-        let Some(path) = self.registry.begin_release(&request.ticket, HANDOFF_LEASE) else {
+        let Some(path) = self.registry.begin_detach(&request.ticket, self.lease) else {
             return Ok(Reply::NotHeld);
         };
         let kept = Request {

@@ -224,11 +224,15 @@ impl Registry {
     /// Marks a ticket as released, and returns its node's path.
     pub fn begin_release(&self, ticket: &str, expires_after: Duration) -> Option<String> {
         let mut by_ticket = self.by_ticket.lock_unpoisoned();
+        Some(self.retire(by_ticket.get_mut(ticket)?, expires_after))
+    }
+
+    /// Like [`begin_release`](Self::begin_release), for a node that is to outlive the session.
+    /// Returns `None` if it has expired, because its deletion may already be in flight.
+    pub fn begin_detach(&self, ticket: &str, expires_after: Duration) -> Option<String> {
+        let mut by_ticket = self.by_ticket.lock_unpoisoned();
         let node = by_ticket.get_mut(ticket)?;
-        node.mark_released();
-        // If the release fails and is not retried, the node expires instead.
-        node.lifetime = self.spawn(expires_after, pending());
-        Some(node.path.clone())
+        (!node.lifetime.has_ended()).then(|| self.retire(node, expires_after))
     }
 
     /// Forgets a node that was never created.
@@ -283,7 +287,38 @@ impl Registry {
         expired
     }
 
+    fn retire(&self, node: &mut OwnNode, expires_after: Duration) -> String {
+        node.mark_released();
+        // If the request fails and is not retried, the node expires instead.
+        node.lifetime = self.spawn(expires_after, pending());
+        node.path.clone()
+    }
+
     fn spawn(&self, limit: Duration, work: impl Future<Output = ()> + Send + 'static) -> Lifetime {
         Lifetime::spawn(&self.runtime, limit, work, self.expiry.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::Kind;
+
+    #[tokio::test(start_paused = true)]
+    async fn expired_node_cannot_be_detached() {
+        let lease = Duration::from_secs(30);
+        let registry = Registry::new(Handle::current(), None);
+        let request = Request::new("a".into(), "client:1".into(), Kind::Exclusive, 1, lease);
+        let session = Session {
+            id: 1,
+            time_to_live: lease,
+        };
+        registry.register(&request, session, "a/1".into()).unwrap();
+        assert!(registry.begin_detach(&request.ticket, lease).is_some());
+
+        registry.next_expiry().await;
+        assert_eq!(registry.release_expired().len(), 1);
+        assert_eq!(registry.begin_detach(&request.ticket, lease), None);
+        assert!(!registry.finish_detach(&request.ticket));
     }
 }

@@ -12,6 +12,7 @@ use crate::ephemeral::{
     assert_unresponsive_waiter_expires, next_token,
 };
 use crate::harness::LEASE;
+use crate::support::proxy::{Direction, Proxy};
 use crate::support::service::Service;
 use crate::{MILLI, Result};
 
@@ -86,7 +87,7 @@ async fn suspended_acquire_leaves_no_node() -> Result {
 #[tokio::test]
 async fn suspended_keep_for_succeeds_only_if_the_hold_is_kept() -> Result {
     let server = Service::etcd();
-    let client = Client::connect(server.url()).await?;
+    let client = Client::connect(server.url()).lease(LEASE).await?;
     let suspend_after = async |polls: u32| -> Result {
         let name = polls.to_string();
         let mut keep = Box::pin(client.lock(&name).await?.keep_for(100 * LEASE));
@@ -96,13 +97,26 @@ async fn suspended_keep_for_succeeds_only_if_the_hold_is_kept() -> Result {
             }
             sleep(200 * MILLI).await;
         }
-        sleep(7000 * MILLI).await; // longer than an unfinished release keeps its node
+        sleep(2 * LEASE).await; // longer than an unfinished request keeps its node
         if keep.await.is_ok() {
             assert_eq!(client.inspect(&name).await?.len(), 1, "{polls} polls");
         }
         Ok(())
     };
     try_join_all((1..=6).map(suspend_after)).await?;
+    Ok(())
+}
+
+/// With this lease, the client takes 10 s to abandon the member.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_for_survives_a_hung_member() -> Result {
+    let server = Service::etcd();
+    let proxy = Proxy::to(server.port());
+    let client = Client::connect(server.url_at(proxy.port()) + "?lease=60s").await?;
+    let guard = client.lock("a").await?;
+    proxy.drop_traffic(Direction::ToClient);
+    guard.keep_for(100 * LEASE).await?;
+    assert_eq!(client.inspect("a").await?.len(), 1);
     Ok(())
 }
 
