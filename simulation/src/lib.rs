@@ -19,14 +19,19 @@ pub fn replay_seed() -> Option<u64> {
     env_number("LOCKWRIGHT_SEED")
 }
 
-/// Returns consecutive seeds from a random start. `LOCKWRIGHT_SEED` selects a single seed, and
-/// `LOCKWRIGHT_HISTORIES` overrides the count.
+/// Returns the seeds to run. By default they are fixed, so that a result depends only on the code.
+///
+/// `LOCKWRIGHT_SEED` selects a single seed. `LOCKWRIGHT_HISTORIES` selects that many, from a random
+/// start or from `LOCKWRIGHT_SEED`.
 pub fn seeds(default_count: u64) -> Range<u64> {
-    let (first, count) = match replay_seed() {
-        Some(seed) => (seed, 1),
-        None => (fastrand::u64(..1 << 40), default_count),
-    };
-    first..first + env_number("LOCKWRIGHT_HISTORIES").unwrap_or(count)
+    match (replay_seed(), env_number("LOCKWRIGHT_HISTORIES")) {
+        (None, None) => 0..default_count,
+        (Some(seed), None) => seed..seed + 1,
+        (first, Some(count)) => {
+            let first = first.unwrap_or_else(|| fastrand::u64(..1 << 40));
+            first..first + count
+        }
+    }
 }
 
 fn env_number(name: &str) -> Option<u64> {

@@ -34,8 +34,7 @@ end, pcall = server.pcall }
 
 #[tokio::test(start_paused = true)]
 async fn random_operations_have_the_same_outcome() {
-    let seed = std::env::var("LOCKWRIGHT_SEED")
-        .map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
+    let seed = std::env::var("LOCKWRIGHT_SEED").map_or(0, |seed| seed.parse().unwrap());
     println!("LOCKWRIGHT_SEED={seed}");
     fastrand::seed(seed);
 
