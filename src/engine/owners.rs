@@ -9,6 +9,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, sleep_until};
 
 use super::guard_part::Level;
+use super::hold_view::HoldView;
 use super::session::Session;
 use super::waiters::RECHECK_INTERVAL;
 use crate::owner::Owner;
@@ -94,6 +95,15 @@ impl OwnerSlot {
             .iter()
             .filter_map(Weak::upgrade)
             .find(|level| predicate(level) && level.view.is_held())
+    }
+
+    pub fn held_views(&self) -> Vec<HoldView> {
+        self.levels
+            .lock_unpoisoned()
+            .iter()
+            .filter_map(|level| Some(level.upgrade()?.view.clone()))
+            .filter(HoldView::is_held)
+            .collect()
     }
 
     pub fn register(&self, level: &Arc<Level>) {

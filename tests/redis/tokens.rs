@@ -1,13 +1,13 @@
-//! Fencing tokens that are too large for Lua's numbers, as those of the Redisson format are.
+//! Fencing tokens that are ahead of the clock, or too large for Lua's numbers.
 
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 use futures_util::future::try_join_all;
-use lockwright::LockError;
+use lockwright::{LockError, Owner};
 
-use crate::Result;
 use crate::harness::{connect, redisson_url};
 use crate::support::server::Server;
+use crate::{Result, SECOND};
 
 #[tokio::test]
 async fn fenced_value_compares_all_64_bits() -> Result {
@@ -55,5 +55,26 @@ async fn token_scale_keeps_tokens_rising_after_leaving_redisson() -> Result {
         }))
         .await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn nested_multi_lock_with_a_deadline_raises_every_outer_name() -> Result {
+    let server = Server::start();
+    let (client, other) = (connect(server.url()).await, connect(server.url()).await);
+    let owner = Owner::new();
+    let outer = owner.scope(client.lock_all(["a", "c"])).await?;
+    let ahead = (outer.token() + 3_600_000_000).to_string();
+    server
+        .connection()
+        .ok(&["HSET", "lockwright:{b}", "token", &ahead]);
+    let inner = owner
+        .scope(client.lock_all(["a", "b"]).max_hold(60 * SECOND))
+        .await?;
+    let token = outer.token();
+    assert_eq!(token, inner.token());
+    inner.unlock().await?;
+    outer.unlock().await?;
+    assert!(other.lock("c").await?.token() > token);
     Ok(())
 }

@@ -13,6 +13,7 @@ use crate::engine::acquire::Acquire;
 use crate::engine::claim::Claim;
 use crate::engine::guard_part::GuardPart;
 use crate::engine::hold::Hold;
+use crate::engine::hold_view::HoldView;
 use crate::engine::session::RETRY_DELAY;
 use crate::engine::table::LockEntry;
 use crate::engine::ticket::Ticket;
@@ -58,7 +59,8 @@ pub async fn acquire_all(
         };
         match pass {
             Pass::Complete(parts) => {
-                let views: Vec<_> = parts.iter().map(GuardPart::view).collect();
+                let earlier = owner_views(&acquire, entries);
+                let views: Vec<_> = parts.iter().map(GuardPart::view).chain(&earlier).collect();
                 if unify_tokens(entries[0].session(), &views).await? {
                     provisional_tickets(&parts).for_each(Ticket::clear_deadline);
                     let published = entries
@@ -76,6 +78,17 @@ pub async fn acquire_all(
             return Ok(None);
         }
     }
+}
+
+/// Returns the owner's earlier guards on these names. A re-entry does not always share their tickets.
+fn owner_views(acquire: &Acquire<'_>, entries: &[Arc<LockEntry>]) -> Vec<HoldView> {
+    let Some(owner) = &acquire.owner else {
+        return Vec::new();
+    };
+    entries
+        .iter()
+        .flat_map(|entry| entry.owners().slot(owner).held_views())
+        .collect()
 }
 
 /// Returns the tickets that the multi-lock created rather than re-entered.
