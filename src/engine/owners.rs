@@ -50,11 +50,11 @@ impl Owners {
         slots.entry(owner.clone()).or_default().clone()
     }
 
-    /// Wakes the waiters whose owner has acquired `name` through another client.
+    /// Wakes the waiters whose owner holds `name`, since the holder may be waiting for them.
     ///
-    /// That client may be waiting for them, and sends no event. Every waiter runs this, but only
-    /// one request is sent per interval.
-    pub async fn watch_remote_holders(&self, session: &Session, name: &str) -> Infallible {
+    /// An acquire through another client sends no event, and on Redlock a slow server can make a
+    /// re-entry queue. Every waiter runs this, but only one request is sent per interval.
+    pub async fn watch_holders(&self, session: &Session, name: &str) -> Infallible {
         let mut interval_start = self.interval_start.lock().await;
         let _counted = session.owner_lookups.clone();
         loop {
@@ -74,10 +74,13 @@ impl Owners {
                 .filter(|lock| lock.name == name)
                 .flat_map(|lock| &lock.holders);
             let slots = self.slots.lock_unpoisoned();
-            holders
-                .filter(|holder| holder.client != session.config.client_id)
-                .filter_map(|holder| slots.get(holder.owner.as_ref()?))
-                .for_each(|slot| slot.acquired.notify_waiters());
+            for holder in holders {
+                if let Some(slot) = holder.owner.as_ref().and_then(|owner| slots.get(owner))
+                    && (holder.client != session.config.client_id || slot.has_levels())
+                {
+                    slot.acquired.notify_waiters();
+                }
+            }
         }
     }
 }

@@ -182,7 +182,7 @@ impl Acquire<'_> {
             biased;
             result = self.reenter_when_owner_acquires(entry, &slot) => result,
             result = self.run_strategy(entry, deadline) => result,
-            never = entry.owners().watch_remote_holders(entry.session(), &entry.name) => match never {},
+            never = entry.owners().watch_holders(entry.session(), &entry.name) => match never {},
         };
         if matches!(result, Err(LockError::Deadlock))
             && Instant::now() < deadline

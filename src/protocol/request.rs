@@ -81,6 +81,8 @@ pub struct Request {
     pub waiter_timeout: Duration,
     /// The next recheck is up to [`RELAXED_RECHECK_INTERVAL`](super::RELAXED_RECHECK_INTERVAL) away.
     pub is_relaxed: bool,
+    /// The ticket has an owner, and its previous request was queued instead of re-entering.
+    pub is_queued_owner: bool,
     pub token_hint: Option<TokenHint>,
 }
 
@@ -97,6 +99,7 @@ impl Request {
             lease,
             waiter_timeout: HANDOFF_LEASE.min(Duration::from_millis(lease.as_millis() as u64 / 3)),
             is_relaxed: false,
+            is_queued_owner: false,
             token_hint: None,
         }
     }

@@ -8,7 +8,7 @@ use lockwright::{Client, ConnectError, LockError, Owner};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::support::proxy::{Direction, Proxy};
+use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
@@ -389,4 +389,50 @@ async fn one_server_under_two_addresses_has_one_vote() -> Result {
         "{result:?}"
     );
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn split_vote_with_an_owner_resolves() -> Result {
+    let (servers, proxies, [holder, with_owner, plain]) = start_quorum().await?;
+    proxies.iter().for_each(|proxies| partition(&proxies[0]));
+    let guard = holder.lock("a").await?;
+    let queue_length = |server: &Server| {
+        let length = server.connection().ok(&["LLEN", "lockwright:{a}:queue"]);
+        length.int()
+    };
+    let cycle = async |client: Client| anyhow::Ok(client.lock("a").await?.unlock().await?);
+    let first = tokio::spawn(async move { Owner::new().scope(cycle(with_owner)).await });
+    eventually("the first waiter", || queue_length(&servers[1]) == 1).await;
+    let second = tokio::spawn(cycle(plain));
+    eventually("the second waiter", || queue_length(&servers[1]) == 2).await;
+
+    // The second waiter gets the first server's vote, and the first waiter the second server's.
+    proxies[2][0].refuse(false);
+    eventually("the vote", || !is_free(&servers[0])).await;
+    proxies[1][0].refuse(false);
+    eventually("the owner to queue", || queue_length(&servers[0]) == 1).await;
+    guard.unlock().await?;
+    with_timeout("the first waiter's lock", first).await??;
+    with_timeout("the second waiter's lock", second).await?
+}
+
+/// The holder has a bare majority, and one of its servers misses the first attempt to re-enter.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn owner_that_queued_behind_a_vote_still_reenters() -> Result {
+    let (servers, proxies, [client, other]) = start_quorum().await?;
+    partition(&proxies[0][0]);
+    let owner = Owner::new();
+    let outer = owner.scope(client.lock("a")).await?;
+    let _waiter = tokio::spawn(other.lock("a").lock());
+    eventually("the waiter's vote", || !is_free(&servers[0])).await;
+    let connections = proxies[0][0].connections();
+    proxies[0][0].refuse(false);
+    eventually("a reconnect", || proxies[0][0].connections() > connections).await;
+    sleep(200 * MILLI).await; // the handshake has no observable end
+
+    proxies[0][2].inject("enter", Fault::TruncateReply(0), 1);
+    // A guard with a deadline needs a hold of its own.
+    let inner = owner.scope(client.lock("a").max_hold(60 * SECOND).lock());
+    with_timeout("the re-entry", inner).await?.unlock().await?;
+    Ok(outer.unlock().await?)
 }

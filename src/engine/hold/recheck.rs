@@ -36,17 +36,20 @@ const MAX_NAMES_AT_FULL_RATE: usize = 600;
 const MIN_LEASE_TO_RELAX: Duration = Duration::from_secs(30);
 
 impl Hold {
-    /// Decides when to recheck after the next request. Returns that request if it is a relaxed one.
-    pub(super) fn choose_recheck_pace(&self, deadline: Instant) -> Option<Box<Request>> {
+    /// Decides when to recheck after the next request. Returns that request if it differs from the
+    /// ticket's own.
+    pub(super) fn prepare_request(&self, deadline: Instant) -> Option<Box<Request>> {
         let request = &self.ticket.request;
         let is_relaxed = self.session.awaited_names.load(Relaxed) > MAX_NAMES_AT_FULL_RATE
             && request.lease >= MIN_LEASE_TO_RELAX
             && outlasts_relaxed_recheck(deadline)
             && self.session.backend.prefers_relaxed_rechecks();
         self.ticket.is_relaxed.store(is_relaxed, Relaxed);
-        is_relaxed.then(|| {
+        let is_queued_owner = self.queued_at.is_some() && request.owner.is_some();
+        (is_relaxed || is_queued_owner).then(|| {
             Box::new(Request {
                 is_relaxed,
+                is_queued_owner,
                 ..request.clone()
             })
         })

@@ -145,7 +145,6 @@ impl Hold {
 
     /// Sends a request, unless a cancelled task left one in flight that can still be trusted.
     fn send(&mut self, operation: Operation, deadline: Instant) -> Result<(), LockError> {
-        self.queued_at = None;
         let ticket = self.ticket.clone();
         let runtime = Handle::current().id();
         self.in_flight().take_if(|request| {
@@ -154,10 +153,11 @@ impl Hold {
         if self.in_flight().is_none() {
             let backend = self.session.backend.clone();
             let sent_at = ticket.now();
-            let relaxed = self.choose_recheck_pace(deadline);
+            let adjusted = self.prepare_request(deadline);
+            self.queued_at = None;
             let reply = self.session.send(Box::pin(async move {
                 backend
-                    .call(operation, relaxed.as_deref().unwrap_or(&ticket.request))
+                    .call(operation, adjusted.as_deref().unwrap_or(&ticket.request))
                     .await
             }))?;
             *self.in_flight() = Some(InFlight {

@@ -25,8 +25,10 @@ pub async fn acquire(members: &Members, operation: Operation, request: &Request)
         ..request.clone()
     };
 
-    if request.owner.is_some() {
-        // The owner may hold any majority. Queueing elsewhere would make it wait for itself.
+    // The owner may hold any majority. Queueing elsewhere would make it wait for itself. A recheck
+    // skips this, because it would refresh the ticket's own votes at later members. The engine
+    // re-enters by itself once the owner holds the lock.
+    if request.owner.is_some() && !request.is_queued_owner {
         let responses = members.broadcast(Operation::Reenter, &request).await;
         let votes: Vec<_> = responses.grants().collect();
         if votes.len() >= members.majority() {
