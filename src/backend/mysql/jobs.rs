@@ -117,6 +117,14 @@ impl JobQueue {
         }
     }
 
+    /// Keeps the renewals, so that they precede a retry of the request that ended the session.
+    pub fn fail_all_but_renewals(&mut self, error: &BackendError) {
+        self.receive();
+        for job in self.others.drain(..) {
+            job.fail(error.clone());
+        }
+    }
+
     fn queue_for(&mut self, job: &Job) -> &mut VecDeque<Job> {
         match job {
             Job::Call(call) if call.operation == Operation::Renew => &mut self.renewals,

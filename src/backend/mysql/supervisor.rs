@@ -91,23 +91,28 @@ impl Supervisor {
         let mut backoff = self.config.policy.backoff();
         let mut has_connected = false;
         loop {
-            self.last_error = match self.connect().await {
+            match self.connect().await {
                 Ok(connection) => {
                     has_connected = true;
                     let started = Instant::now();
-                    let error = self.serve(connection).await;
+                    self.last_error = self.serve(connection).await;
                     if started.elapsed() > self.config.policy.response_timeout {
                         backoff.reset();
                     }
-                    error
+                    self.jobs.fail_all_but_renewals(&self.last_error);
                 }
-                // The configuration has worked before, so assume a password rotation or a failover.
-                Err(BackendError::Permanent(message)) if has_connected => {
-                    BackendError::Transient(message)
+                Err(error) => {
+                    self.last_error = match error {
+                        // The configuration has worked before, so assume a password rotation or a
+                        // failover.
+                        BackendError::Permanent(message) if has_connected => {
+                            BackendError::Transient(message)
+                        }
+                        error => error,
+                    };
+                    self.jobs.fail_all(&self.last_error);
                 }
-                Err(error) => error,
-            };
-            self.jobs.fail_all(&self.last_error);
+            }
             sleep(backoff.next_delay()).await;
         }
     }

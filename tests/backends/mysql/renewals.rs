@@ -52,14 +52,24 @@ async fn backlog_of_renewals_does_not_starve_other_requests() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unanswered_large_write_loses_no_lease() -> Result {
+    assert_lock_survives_dropped_writes(&"x".repeat(4_000_000), 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_that_keeps_timing_out_does_not_starve_renewals() -> Result {
+    assert_lock_survives_dropped_writes("value", 7).await
+}
+
+async fn assert_lock_survives_dropped_writes(value: &str, drops: usize) -> Result {
     let server = Service::mysql();
     let proxy = Proxy::to(server.port());
-    let url = server.url_at(proxy.port()) + "?ssl-mode=DISABLED&lease=7s";
+    let url = server.url_at(proxy.port()) + "?ssl-mode=DISABLED&lease=7s&unavailable_after=60s";
     let client = Client::connect(url).await?;
     let guard = client.lock("a").await?;
-    proxy.inject("write_fenced", Fault::Drop, 1);
-    let value = "x".repeat(4_000_000);
-    client.fenced("a").set(guard.token(), &value).await?;
+    // The retried write is then queued before the client has reconnected.
+    proxy.delay(5 * MILLI);
+    proxy.inject("CALL lockwright_write_fenced", Fault::Drop, drops);
+    client.fenced("a").set(guard.token(), value).await?;
     assert_eq!(proxy.clear_faults(), 0);
     Ok(guard.unlock().await?)
 }
