@@ -85,7 +85,7 @@ fn interpret(text: &str) -> Result<(), ConnectError> {
     for host in &url.hosts {
         HostPort::parse(host, 1)?;
     }
-    url.reject_unused_options()
+    url.reject_unused_options(&[])
 }
 
 #[test]

@@ -129,6 +129,7 @@ async fn invalid_url_or_option() {
         "etcd://:sesame@HOST",
         "etcd://open|sesame",
         "etcd://HOST/sesame",
+        "etcd://HOST?polling=sesame",
         "zookeeper://HOST?replicas=1",
         "zookeeper://HOST?acl=sesame",
         "zookeeper://HOST?jute_maxbuffer=sesame",

@@ -45,7 +45,7 @@ pub use options::{BackendOptions, Topology, Transport};
 use crate::clock;
 use crate::error::ConnectError;
 use crate::protocol::BackendHandle;
-use crate::url::Url;
+use crate::url::{TLS_OPTIONS, Url};
 
 /// The backend that a URL scheme selects, whether or not it was compiled in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,6 +138,24 @@ impl BackendKind {
         )
     }
 
+    /// Returns the valid URL options of a Redis scheme. The other backends check their own.
+    fn redis_url_options(self) -> Vec<&'static str> {
+        let mut options = Vec::new();
+        if self.transport().is_some() {
+            options.extend(["db", "replicas"]);
+        }
+        if let Self::Redis(..) = self {
+            options.extend(["polling", "token_scale"]);
+        }
+        if self.topology() == Some(Topology::Sentinel) {
+            options.extend(["sentinel_user", "sentinel_password"]);
+        }
+        if self.transport() == Some(Transport::Tls) {
+            options.extend(TLS_OPTIONS);
+        }
+        options
+    }
+
     /// Opens the backend. Connection failures are reported by its first request.
     #[cfg_attr(not(feature = "driver"), allow(unused_mut))]
     pub fn open(
@@ -180,7 +198,7 @@ impl BackendKind {
             #[cfg(not(feature = "zookeeper"))]
             Self::ZooKeeper(_) => Err(options::missing_feature("zookeeper")),
         }?;
-        url.reject_unused_options()?;
+        url.reject_unused_options(&self.redis_url_options())?;
         Ok(handle)
     }
 

@@ -26,7 +26,10 @@ pub use cleanup::clean;
 use crate::duration;
 use crate::error::ConnectError;
 
-const TLS_OPTIONS: [&str; 6] = [
+/// The options of every backend.
+const CLIENT_OPTIONS: [&str; 4] = ["lease", "unavailable_after", "namespace", "name"];
+
+pub const TLS_OPTIONS: [&str; 6] = [
     "ca",
     "cert",
     "key",
@@ -173,17 +176,8 @@ impl Url {
         }
     }
 
-    /// Fails if any option has not been consumed.
-    pub fn reject_unused_options(&self) -> Result<(), ConnectError> {
-        self.reject_unused_options_expecting(
-            "lease, unavailable_after, namespace, name, db, replicas, ca, cert, key, tls_name, \
-             skip_verify, polling, token_scale, acl, jute_maxbuffer, max_clock_skew, \
-             sentinel_user or sentinel_password",
-        )
-    }
-
-    /// Like [`Url::reject_unused_options`], with the backend's own list of options in the error.
-    pub fn reject_unused_options_expecting(&self, expected: &str) -> Result<(), ConnectError> {
+    /// Fails if any option has not been consumed. The error lists `backend_options` as valid.
+    pub fn reject_unused_options(&self, backend_options: &[&str]) -> Result<(), ConnectError> {
         let Some(QueryOption { position, name, .. }) = self.options.first() else {
             return Ok(());
         };
@@ -192,9 +186,10 @@ impl Url {
                 "the URL option `{name}` needs a TLS scheme, and can be given only once"
             )));
         }
+        let expected = [&CLIENT_OPTIONS, backend_options].concat().join(", ");
         Err(ConnectError::invalid(format!(
             "URL option number {position} is unknown, repeated or not valid for this scheme: \
-             expected {expected}",
+             expected one of {expected}",
         )))
     }
 }

@@ -33,9 +33,9 @@ fn rejects_malformed_durations() {
 #[test]
 fn rejects_unused_options() {
     let mut url = Url::parse("memory://?a=1").unwrap();
-    assert!(url.reject_unused_options().is_err());
+    assert!(url.reject_unused_options(&[]).is_err());
     assert_eq!(url.take_option("a").as_deref(), Some("1"));
-    assert_eq!(url.reject_unused_options(), Ok(()));
+    assert_eq!(url.reject_unused_options(&[]), Ok(()));
 }
 
 /// Everything that a backend can read from a URL.

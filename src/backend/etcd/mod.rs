@@ -41,6 +41,16 @@ use crate::error::ConnectError;
 use crate::protocol::{BackendError, BackendHandle, Capabilities, Check, Feature, Request, Result};
 use crate::url::{HostPort, Url};
 
+/// The valid URL options, for error messages.
+const URL_OPTIONS: &[&str] = &[
+    "ca",
+    "cert",
+    "key",
+    "tls_name",
+    "skip_verify",
+    "max_clock_skew",
+];
+
 const CAPABILITIES: Capabilities = Capabilities {
     name: "etcd",
     features: &[
@@ -111,7 +121,7 @@ impl Etcd {
         }
         let max_clock_skew = url.take_duration("max_clock_skew")?;
         // TLS options with a plaintext scheme must fail before the password is sent.
-        url.reject_unused_options()?;
+        url.reject_unused_options(URL_OPTIONS)?;
         Ok(Self {
             cluster: Failover::spawn(connector, members, policy),
             lease: SessionLease::new(options.lease),

@@ -71,7 +71,7 @@ const CAPABILITIES: Capabilities = Capabilities {
 pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
     let config = Config::from_url(url, options)?;
     // A misspelled TLS option must not let the password go to an unverified server.
-    url.reject_unused_options()?;
+    url.reject_unused_options(&["ssl-mode", "ca", "cert", "key", "tls_name", "skip_verify"])?;
     let (sender, events) = unbounded_channel();
     let backend = Arc::new(MySqlBackend {
         keys: config.keys.clone(),

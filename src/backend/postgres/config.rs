@@ -14,10 +14,28 @@ const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_USER: &str = "postgres";
 
 /// The valid URL options, for error messages.
-pub const OPTIONS: &str = "\
-    lease, unavailable_after, namespace, name, sslmode, sslrootcert, sslcert, sslkey, ssl, ca, \
-    cert, key, tls_name, skip_verify, channel_binding, connect_timeout, application_name, \
-    options, user, password, target_session_attrs, gssencmode, sslnegotiation or pgbouncer";
+pub const OPTIONS: &[&str] = &[
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    "ssl",
+    "ca",
+    "cert",
+    "key",
+    "tls_name",
+    "skip_verify",
+    "channel_binding",
+    "connect_timeout",
+    "application_name",
+    "options",
+    "user",
+    "password",
+    "target_session_attrs",
+    "gssencmode",
+    "sslnegotiation",
+    "pgbouncer",
+];
 
 pub struct Config {
     pub hosts: Vec<HostPort>,

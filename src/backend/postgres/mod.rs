@@ -68,7 +68,7 @@ const V1_CAPABILITIES: Capabilities = Capabilities {
 pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
     let config = Config::from_url(url, options)?;
     // Before connecting, so that a misspelled `sslmode` cannot expose the password.
-    url.reject_unused_options_expecting(config::OPTIONS)?;
+    url.reject_unused_options(config::OPTIONS)?;
     let (sender, events) = unbounded_channel();
     let keys = Keys::new(&options.namespace);
     let sink = EventSink {

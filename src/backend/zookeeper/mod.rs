@@ -31,6 +31,17 @@ use crate::error::ConnectError;
 use crate::protocol::{BackendHandle, Capabilities, Check, Feature, Request, Result};
 use crate::url::{HostPort, Url};
 
+/// The valid URL options, for error messages.
+const URL_OPTIONS: &[&str] = &[
+    "ca",
+    "cert",
+    "key",
+    "tls_name",
+    "skip_verify",
+    "acl",
+    "jute_maxbuffer",
+];
+
 const CAPABILITIES: Capabilities = Capabilities {
     name: "ZooKeeper",
     features: &[
@@ -72,7 +83,7 @@ pub fn open(
     };
     let acl = Acl::from_url(url)?;
     // TLS options with a plaintext scheme must fail before the password is sent.
-    url.reject_unused_options()?;
+    url.reject_unused_options(URL_OPTIONS)?;
 
     let keys = Keys::new(&url.path, &options.namespace);
     let policy = ConnectionPolicy::for_lease(options.lease);

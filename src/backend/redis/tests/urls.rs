@@ -12,7 +12,7 @@ fn parse(text: &str) -> Result<ServerConfig, ConnectError> {
     };
     let options = BackendOptions::for_test(&url, "a");
     let config = ServerConfig::from_url(&mut url, &options, topology, transport)?;
-    url.reject_unused_options()?;
+    url.reject_unused_options(&[])?;
     Ok(config)
 }
 
