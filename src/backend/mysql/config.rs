@@ -22,6 +22,14 @@ pub struct Config {
 }
 
 impl Config {
+    pub fn verifies_server(&self) -> bool {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            return tls.verifies_server();
+        }
+        false
+    }
+
     pub fn from_url(url: &mut Url, options: &BackendOptions) -> Result<Self, ConnectError> {
         let ([_, ..], [database]) = (&url.hosts[..], &url.path[..]) else {
             return Err(ConnectError::invalid(

@@ -47,7 +47,8 @@ pub async fn run(backend: &MySqlBackend) -> Result<Vec<Check>> {
         )),
         Check::Passed(match settings.get("ssl_version") {
             "" => "connected without TLS".to_owned(),
-            version => format!("connected with {version}"),
+            version if backend.verifies_server => format!("connected with {version}"),
+            version => format!("connected with {version}, but the server was not verified"),
         }),
         check_permissions(backend).await?,
         settings.check_durability(),

@@ -75,6 +75,7 @@ pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, Co
     let (sender, events) = unbounded_channel();
     let backend = Arc::new(MySqlBackend {
         keys: config.keys.clone(),
+        verifies_server: config.verifies_server(),
         worker: Handle::spawn(config, sender),
     });
     Ok(BackendHandle { backend, events })
@@ -83,6 +84,7 @@ pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, Co
 struct MySqlBackend {
     worker: Handle,
     keys: Keys,
+    verifies_server: bool,
 }
 
 impl MySqlBackend {

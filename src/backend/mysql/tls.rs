@@ -39,6 +39,10 @@ impl Tls {
         Ok(Some(Self { options, mode }))
     }
 
+    pub fn verifies_server(&self) -> bool {
+        self.mode == SslMode::Verified
+    }
+
     pub async fn connect(&self, plain: OptsBuilder) -> Result<Conn, Error> {
         // The driver uses the default provider, and panics if two are linked and none is installed.
         if CryptoProvider::get_default().is_none() {

@@ -61,17 +61,19 @@ pub async fn run(connection: &Connection) -> Result<Vec<Check>> {
 }
 
 fn transport(session: SessionInfo) -> Check {
-    let encryption = if session.is_encrypted {
-        "with"
+    let encryption = if !session.is_encrypted {
+        "without TLS"
+    } else if session.verifies_server {
+        "with TLS"
     } else {
-        "without"
+        "with TLS, but the server was not verified"
     };
     let route = if session.is_direct {
         "directly"
     } else {
         "through a pooler, proxy or NAT"
     };
-    Passed(format!("connected {route}, {encryption} TLS"))
+    Passed(format!("connected {route}, {encryption}"))
 }
 
 impl Facts<'_> {

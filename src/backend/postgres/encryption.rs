@@ -81,6 +81,13 @@ impl Encryption {
         Self::new(mode, files, url)
     }
 
+    pub fn verifies_server(&self) -> bool {
+        #[cfg(feature = "tls")]
+        return !self.tls.skips_verification;
+        #[cfg(not(feature = "tls"))]
+        false
+    }
+
     #[cfg(not(feature = "tls"))]
     fn new(mode: Mode, _: Files, _: &mut Url) -> Result<Self, ConnectError> {
         if mode >= Mode::Require {

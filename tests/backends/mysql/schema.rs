@@ -141,7 +141,7 @@ async fn doctor_reports_settings_and_permissions(server: &Service, admin: &mut A
     doctor(
         true,
         if cfg!(feature = "tls") {
-            for_server("without TLS", "with TLSv1")
+            for_server("without TLS", "the server was not verified")
         } else {
             "without TLS"
         },

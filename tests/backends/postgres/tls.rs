@@ -245,3 +245,18 @@ async fn connection_lost_after_the_handshake_causes_no_plaintext_fallback() -> R
     assert!(database.value::<bool>(is_encrypted).await?);
     Ok(())
 }
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn doctor_reports_an_unverified_server() -> Result {
+    let authority = CertificateAuthority::new();
+    let database = start(&authority).await?;
+    let verified = format!("?sslrootcert={}", authority.path("ca.pem").display());
+    for (options, is_verified) in [("", false), (&*verified, true)] {
+        let client = Client::connect(database.url_as("either") + options).await?;
+        let report = format!("{:?}", lockwright::cli_support::diagnose(&client).await);
+        assert!(report.contains("with TLS"), "{report}");
+        assert_eq!(!report.contains("not verified"), is_verified, "{report}");
+    }
+    Ok(())
+}

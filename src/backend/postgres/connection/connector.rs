@@ -133,6 +133,7 @@ impl Connector {
                 schema,
                 is_direct: status.client_port == Some(socket.local_port.into()),
                 is_encrypted: socket.is_encrypted(),
+                verifies_server: self.config.encryption.verifies_server(),
             })
         };
         let info = tokio::select! {

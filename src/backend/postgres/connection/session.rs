@@ -25,6 +25,8 @@ pub struct SessionInfo {
     /// Whether the server sees this client's own port. If not, a pooler may drop notifications.
     pub is_direct: bool,
     pub is_encrypted: bool,
+    /// Whether a TLS handshake checks the server's certificate.
+    pub verifies_server: bool,
 }
 
 pub struct Session {
