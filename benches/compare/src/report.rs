@@ -47,7 +47,7 @@ impl Results {
     }
 
     pub fn tables(&self) -> String {
-        let throughput = self.by_library("Cycles per second", |row, samples| {
+        let throughput = self.by_library("Cycles per second, or handoff latency", |row, samples| {
             let result = median(samples.iter().map(|sample| sample.measured.result));
             Some(if row.is_latency() {
                 format!("{:.2} ms", result / 1e3)
