@@ -20,6 +20,8 @@ pub struct Node {
     pub queue_id: Option<String>,
     pub path: String,
     pub data: TicketData,
+    #[cfg_attr(not(feature = "etcd"), allow(dead_code))]
+    pub lease_id: Option<i64>,
     pub time_to_live: Option<Duration>,
 }
 

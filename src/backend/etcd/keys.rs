@@ -78,6 +78,14 @@ impl Keys {
         }
     }
 
+    /// Returns ranges that include the nodes of Go's `RWMutex` until the year 2065, and few others.
+    pub fn go_rw_mutex_nodes(&self, lock: &str) -> [KeyRange; 2] {
+        ["read", "write"].map(|kind| KeyRange {
+            key: format!("{}{lock}/{kind}/1", self.prefix).into(),
+            range_end: format!("{}{lock}/{kind}/3", self.prefix).into(),
+        })
+    }
+
     /// Returns a range that includes the keys of all locks that match `pattern`.
     pub fn matching(&self, pattern: &str) -> KeyRange {
         let Some((literal, _)) = pattern.split_once('*') else {
@@ -111,8 +119,7 @@ impl Keys {
         let value = String::from_utf8(kv.value).ok()?;
         let (parent, id) = path.strip_prefix(&self.prefix)?.rsplit_once('/')?;
         let is_go_mutex = value.is_empty() && i64::from_str_radix(id, 16) == Ok(lease);
-        let is_go_rw_mutex =
-            value.is_empty() && id.len() == GO_TIMESTAMP_DIGITS && id.parse::<u64>().is_ok();
+        let is_go_rw_mutex = value.is_empty() && is_go_rw_mutex(&path);
         let is_ticket = id.len() == Simple::LENGTH && Uuid::try_parse(id).is_ok();
         let (lock, data) = match parent.rsplit_once('/') {
             _ if is_go_mutex => (parent, TicketData::foreign(id, Kind::Exclusive)),
@@ -127,6 +134,7 @@ impl Keys {
             lock: lock.to_owned(),
             queue_id: None,
             data,
+            lease_id: Some(lease),
             time_to_live: lease_ttls.get(&lease).copied(),
             path,
         })
@@ -137,6 +145,12 @@ impl Keys {
 pub fn may_be_node(kv: &KeyValue) -> bool {
     let mut id = kv.key.iter().rev().take_while(|byte| **byte != b'/');
     kv.lease_id().is_some() && id.all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
+}
+
+/// Returns whether a node is named like those of Go's `RWMutex`.
+pub fn is_go_rw_mutex(path: &str) -> bool {
+    let id = node_id(path);
+    id.len() == GO_TIMESTAMP_DIGITS && id.parse::<u64>().is_ok()
 }
 
 fn node_id(path: &str) -> &str {

@@ -1,4 +1,4 @@
-//! etcd: a node is a key, and a client's session is an etcd lease.
+//! etcd: a node is a key, and a client's session is one etcd lease per Raft term.
 //!
 //! Keys are ordered by their create revision, as in Go's `concurrency` and `recipes` packages, so
 //! locks are shared with those. etcd can reorder requests, so deleting a key that does not exist
@@ -13,6 +13,7 @@ mod kept;
 mod keys;
 mod proto;
 mod reader;
+mod rebind;
 mod rpc;
 mod session;
 #[cfg(test)]
@@ -170,12 +171,13 @@ impl Coordinator for Etcd {
             .client()
             .await
             .map_err(EnqueueError::Rejected)?;
+        let leases = self.lease.leases(session).map_err(EnqueueError::Rejected)?;
         let mut txn = TxnRequest {
             compare: vec![Compare::is_absent(&self.keys.tombstone(path))],
             success: vec![RequestOp::put(
                 path,
                 TicketData::encode(request),
-                Some(session.id),
+                Some(leases.current),
             )],
             failure: Vec::new(),
         };
@@ -191,7 +193,7 @@ impl Coordinator for Etcd {
         let mut response = match connection.txn(txn).await {
             Ok(response) => response,
             Err(error) if error::is_lease_missing(&error) => {
-                self.lease.discard(session);
+                self.lease.discard(leases.current);
                 return Err(EnqueueError::Rejected(error));
             }
             // The write that exceeds the quota is applied, although it is reported as failed.
@@ -210,8 +212,15 @@ impl Coordinator for Etcd {
         Ok(self.reader.parse_queue(&request.lock, range))
     }
 
-    async fn read_queue(&self, _session: Session, request: &Request) -> Result<Queue> {
-        self.fetch_queue(request).await
+    async fn read_queue(&self, session: Session, request: &Request) -> Result<Queue> {
+        loop {
+            let queue = self.fetch_queue(request).await?;
+            let leases = self.lease.leases(session)?;
+            let connection = self.cluster.client().await?;
+            if !rebind::rebind(&connection, &self.keys, &leases, request, &queue).await? {
+                return Ok(queue);
+            }
+        }
     }
 
     async fn watch(&self, request: &Request, target: &WatchTarget) -> Result<Watch> {

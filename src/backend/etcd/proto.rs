@@ -6,7 +6,10 @@
 use prost::Message;
 
 const NO_LEASE: i64 = 0;
+const COMPARE_RESULT_LESS: i32 = 2;
+const COMPARE_TARGET_CREATE: i32 = 1;
 const COMPARE_TARGET_MOD: i32 = 2;
+const COMPARE_TARGET_LEASE: i32 = 4;
 
 /// `DeleteRangeRequest` and `WatchCreateRequest`.
 #[derive(Clone, PartialEq, Message)]
@@ -102,15 +105,24 @@ pub struct PutRequest {
     pub ignore_lease: bool,
 }
 
-/// The condition of a transaction. The omitted `result` field defaults to `EQUAL`.
+/// The condition of a transaction. `result` defaults to `EQUAL`. Only the field that `target`
+/// selects is set.
 #[derive(Clone, PartialEq, Message)]
 pub struct Compare {
+    #[prost(int32, tag = "1")]
+    result: i32,
     #[prost(int32, tag = "2")]
     target: i32,
     #[prost(bytes = "vec", tag = "3")]
     key: Vec<u8>,
+    #[prost(int64, tag = "5")]
+    create_revision: i64,
     #[prost(int64, tag = "6")]
     mod_revision: i64,
+    #[prost(int64, tag = "8")]
+    lease: i64,
+    #[prost(bytes = "vec", tag = "64")]
+    range_end: Vec<u8>,
 }
 
 impl Compare {
@@ -119,6 +131,27 @@ impl Compare {
             target: COMPARE_TARGET_MOD,
             key: key.into(),
             mod_revision,
+            ..Self::default()
+        }
+    }
+
+    pub fn has_lease(key: &str, lease: i64) -> Self {
+        Self {
+            target: COMPARE_TARGET_LEASE,
+            key: key.into(),
+            lease,
+            ..Self::default()
+        }
+    }
+
+    pub fn has_no_key_created_after(KeyRange { key, range_end }: KeyRange, revision: i64) -> Self {
+        Self {
+            result: COMPARE_RESULT_LESS,
+            target: COMPARE_TARGET_CREATE,
+            key,
+            create_revision: revision + 1,
+            range_end,
+            ..Self::default()
         }
     }
 
@@ -149,6 +182,20 @@ impl RequestOp {
             key: key.into(),
             value: value.into(),
             lease: lease.unwrap_or(NO_LEASE),
+            ..PutRequest::default()
+        };
+        Self {
+            request_range: None,
+            request_put: Some(put),
+        }
+    }
+
+    /// Binds an existing key to another lease.
+    pub fn set_lease(key: &str, lease: i64) -> Self {
+        let put = PutRequest {
+            key: key.into(),
+            lease,
+            ignore_value: true,
             ..PutRequest::default()
         };
         Self {
@@ -202,6 +249,9 @@ pub struct LeaseGrantRequest {
 pub struct LeaseRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
+    /// Makes `LeaseTimeToLive` list the lease's keys.
+    #[prost(bool, tag = "2")]
+    pub keys: bool,
 }
 
 /// `LeaseGrantResponse`, `LeaseKeepAliveResponse` and `LeaseTimeToLiveResponse`.
@@ -214,6 +264,8 @@ pub struct LeaseResponse {
     /// The remaining seconds. Not positive if the lease has expired.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub keys: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

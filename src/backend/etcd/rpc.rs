@@ -40,6 +40,7 @@ impl Method {
     pub const LEASE_GRANT: Self = Self::new("/etcdserverpb.Lease/LeaseGrant", Lane::Urgent);
     pub const KEEP_ALIVE: Self = Self::new("/etcdserverpb.Lease/LeaseKeepAlive", Lane::Urgent);
     pub const LEASE_TTL: Self = Self::new("/etcdserverpb.Lease/LeaseTimeToLive", Lane::Read);
+    pub const LEASE_KEYS: Self = Self::new("/etcdserverpb.Lease/LeaseTimeToLive", Lane::Urgent);
     pub const WATCH: Self = Self::new("/etcdserverpb.Watch/Watch", Lane::Watch);
     pub const AUTHENTICATE: Self = Self::new("/etcdserverpb.Auth/Authenticate", Lane::Urgent);
     pub const STATUS: Self = Self::new("/etcdserverpb.Maintenance/Status", Lane::Read);
@@ -108,22 +109,31 @@ impl Connection {
             .await
     }
 
-    /// Renews a lease, or returns `false` if it has expired.
+    /// Renews a lease and returns the Raft term of the renewal, or `None` if it has expired.
     ///
     /// A leader renews leases without a quorum, so a deposed one acknowledges renewals that its
     /// successor never sees. A linearizable read in the same Raft term rules that out, and any later
     /// leader restarts every lease.
-    pub async fn keep_lease_alive(&self, id: i64) -> Result<bool> {
+    pub async fn keep_lease_alive(&self, id: i64) -> Result<Option<u64>> {
         loop {
-            let lease: LeaseResponse = self.call(Method::KEEP_ALIVE, LeaseRequest { id }).await?;
-            if lease.header.unwrap_or_default().raft_term == self.probe().await?.raft_term {
-                return Ok(lease.ttl > 0);
+            let request = LeaseRequest { id, keys: false };
+            let lease: LeaseResponse = self.call(Method::KEEP_ALIVE, request).await?;
+            let raft_term = self.probe().await?.raft_term;
+            if lease.header.unwrap_or_default().raft_term == raft_term {
+                return Ok((lease.ttl > 0).then_some(raft_term));
             }
         }
     }
 
     pub async fn lease_ttl(&self, id: i64) -> Result<Duration> {
-        let lease: LeaseResponse = self.call(Method::LEASE_TTL, LeaseRequest { id }).await?;
+        let request = LeaseRequest { id, keys: false };
+        let lease: LeaseResponse = self.call(Method::LEASE_TTL, request).await?;
         Ok(Duration::from_secs(lease.ttl.max(0) as u64))
+    }
+
+    pub async fn lease_has_keys(&self, id: i64) -> Result<bool> {
+        let request = LeaseRequest { id, keys: true };
+        let lease: LeaseResponse = self.call(Method::LEASE_KEYS, request).await?;
+        Ok(!lease.keys.is_empty())
     }
 }

@@ -40,6 +40,45 @@ async fn delayed_requests_do_not_restore_a_deleted_node() -> anyhow::Result<()> 
     Ok(())
 }
 
+#[tokio::test]
+async fn rebind_from_an_outdated_read_changes_nothing() -> anyhow::Result<()> {
+    let server = Service::etcd();
+    let etcd = connect(&server)?;
+    let (session, connection) = (etcd.session().await?, etcd.cluster.client().await?);
+    let mut leases = etcd.lease.leases(session)?;
+    let request = Request::for_ticket("a", "b:1");
+    let new_lease = async || anyhow::Ok(connection.grant_lease(TOMBSTONE_TTL).await?.id);
+    let mut rebind_to = async |lease, queue: &Queue| {
+        leases.current = lease;
+        rebind::rebind(&connection, &etcd.keys, &leases, &request, queue).await?;
+        anyhow::Ok(etcd.fetch_queue(&request).await?.nodes[0].lease_id)
+    };
+    let (first, second) = (new_lease().await?, new_lease().await?);
+    let path = etcd.new_node_path(&request);
+    let queue = etcd.enqueue(session, &request, &path).await?;
+    assert_eq!(rebind_to(first, &queue).await?, Some(first));
+
+    // The node has moved since the read.
+    assert_eq!(rebind_to(second, &queue).await?, Some(first));
+
+    // A Go client has queued since the read.
+    let queue = etcd.fetch_queue(&request).await?;
+    let go_node = PutRequest {
+        key: etcd
+            .keys
+            .queue("a")
+            .key
+            .into_iter()
+            .chain(*b"read/1700000000000000000")
+            .collect(),
+        lease: first,
+        ..PutRequest::default()
+    };
+    connection.put(go_node).await?;
+    assert_eq!(rebind_to(second, &queue).await?, Some(first));
+    Ok(())
+}
+
 /// The leader answers a keep-alive on its own, even if the others may have elected a successor.
 #[tokio::test]
 async fn keep_alive_without_a_quorum_does_not_extend_the_session() -> anyhow::Result<()> {
@@ -56,7 +95,7 @@ async fn keep_alive_without_a_quorum_does_not_extend_the_session() -> anyhow::Re
     let etcd = connect(leaders[0])?;
     let connection = etcd.cluster.client().await?;
     let lease = connection.grant_lease(Duration::from_secs(60)).await?.id;
-    assert!(connection.keep_lease_alive(lease).await?);
+    assert!(connection.keep_lease_alive(lease).await?.is_some());
 
     followers.iter().for_each(|member| member.signal("STOP"));
     assert!(connection.keep_lease_alive(lease).await.is_err());

@@ -91,6 +91,7 @@ impl Keys {
             queue_id: queue_id(name.marker).map(str::to_owned),
             path: format!("{parent}/{}", name.text),
             data: name.data,
+            lease_id: None,
             time_to_live: None,
         };
         names.into_iter().map(to_node).collect()

@@ -1,5 +1,6 @@
 //! etcd: faults, lease lifetime and interoperability with `etcdctl lock`.
 
+mod elections;
 mod limits;
 mod safety;
 mod security;
@@ -8,7 +9,7 @@ mod traffic;
 use std::io::{Write, read_to_string};
 use std::net::TcpStream;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lockwright::Client;
 use tokio::time::{Instant, sleep};
 
@@ -40,6 +41,12 @@ fn run(server: &Service, args: &[&str]) -> Result<String> {
     let output = etcdctl(server, args).output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(String::from_utf8(output.stdout)?)
+}
+
+fn grant_lease(server: &Service) -> Result<String> {
+    let output = run(server, &["lease", "grant", "600"])?;
+    let id = output.split(' ').nth(1).context("a lease ID")?;
+    Ok(id.trim_start_matches('0').to_owned())
 }
 
 /// Returns the sum of a Prometheus metric over all its labels.

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use lockwright::Client;
 use tokio::time::sleep;
 
-use super::run;
+use super::{grant_lease, run};
 use crate::ephemeral::{
     assert_fenced_value_is_refused, assert_suspended_acquire_leaves_no_node,
     assert_unresponsive_waiter_expires, next_token,
@@ -15,12 +15,6 @@ use crate::harness::LEASE;
 use crate::support::proxy::{Direction, Proxy};
 use crate::support::service::Service;
 use crate::{MILLI, Result};
-
-fn grant_lease(server: &Service) -> Result<String> {
-    let output = run(server, &["lease", "grant", "600"])?;
-    let id = output.split(' ').nth(1).context("a lease ID")?;
-    Ok(id.trim_start_matches('0').to_owned())
-}
 
 #[tokio::test]
 async fn foreign_keys_are_not_lock_state() -> Result {
