@@ -41,6 +41,6 @@ pub async fn renew(client: &Client, guard: &Guard) -> Result<(), LockError> {
 /// Raises every name to the largest token of the guards, so that its next holder exceeds it.
 pub async fn unify_tokens(client: &Client, guards: &[Guard]) -> Result<(), LockError> {
     let views: Vec<_> = guards.iter().flat_map(Guard::views).collect();
-    let is_held = crate::engine::unify_tokens(client.session(), &views).await?;
+    let is_held = crate::engine::unify_tokens(client.session(), &views, &[]).await?;
     is_held.then_some(()).ok_or(LockError::Lost)
 }

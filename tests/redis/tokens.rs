@@ -6,8 +6,10 @@ use futures_util::future::try_join_all;
 use lockwright::{LockError, Owner};
 
 use crate::harness::{connect, redisson_url};
+use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::{Result, SECOND};
+use crate::support::time::eventually;
+use crate::{MILLI, Result, SECOND};
 
 #[tokio::test]
 async fn fenced_value_compares_all_64_bits() -> Result {
@@ -76,5 +78,29 @@ async fn nested_multi_lock_with_a_deadline_raises_every_outer_name() -> Result {
     inner.unlock().await?;
     outer.unlock().await?;
     assert!(other.lock("c").await?.token() > token);
+    Ok(())
+}
+
+#[tokio::test]
+async fn nested_multi_lock_survives_the_release_of_the_outer_guard() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    let (client, owner) = (connect(proxy.url()).await, Owner::new());
+    let outer = owner.scope(client.lock("a")).await?;
+    let ahead = outer.token() + 3_600_000_000;
+    let mut connection = server.connection();
+    connection.ok(&["HSET", "lockwright:{b}", "token", &ahead.to_string()]);
+    proxy.delay(100 * MILLI);
+
+    let inner = owner.scope(client.lock_all(["a", "b"]).max_hold(60 * SECOND).try_lock());
+    let release_during_the_raise = async {
+        eventually("the token to be raised", || {
+            let token = connection.ok(&["HGET", "lockwright:{a}", "token"]).text();
+            token.parse::<i64>().unwrap() > ahead
+        })
+        .await;
+        drop(outer);
+    };
+    assert!(tokio::join!(inner, release_during_the_raise).0?.is_some());
     Ok(())
 }

@@ -59,9 +59,9 @@ pub async fn acquire_all(
         };
         match pass {
             Pass::Complete(parts) => {
-                let earlier = owner_views(&acquire, entries);
-                let views: Vec<_> = parts.iter().map(GuardPart::view).chain(&earlier).collect();
-                if unify_tokens(entries[0].session(), &views).await? {
+                let outer = owner_views(&acquire, entries);
+                let views: Vec<_> = parts.iter().map(GuardPart::view).collect();
+                if unify_tokens(entries[0].session(), &views, &outer).await? {
                     provisional_tickets(&parts).for_each(Ticket::clear_deadline);
                     let published = entries
                         .iter()

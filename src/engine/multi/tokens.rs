@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 
 use super::MAX_CONCURRENT_REQUESTS;
 use crate::engine::hold_view::HoldView;
@@ -17,9 +17,14 @@ use crate::sync::MutexExt;
 /// name was lost in the meantime.
 ///
 /// A re-entered name also has an outer guard, whose token must rise too or its writes would be
-/// rejected. If that guard is a multi-lock, the same goes for its other names.
-pub async fn unify_tokens(session: &Session, views: &[&HoldView]) -> Result<bool, LockError> {
-    let views = || views.iter();
+/// rejected. If that guard is a multi-lock, the same goes for its other names. `outer` has the
+/// outer guards that do not share a ticket with `own`. They may be released at any time.
+pub async fn unify_tokens(
+    session: &Session,
+    own: &[&HoldView],
+    outer: &[HoldView],
+) -> Result<bool, LockError> {
+    let views = || own.iter().copied().chain(outer);
     let token = views()
         .map(|view| view.current_token())
         .max()
@@ -48,6 +53,7 @@ pub async fn unify_tokens(session: &Session, views: &[&HoldView]) -> Result<bool
             raises.push(
                 session
                     .with_retry(move |_| renew_one(session, ticket, Some(token)))
+                    .map_ok(|raised| raised.is_some() || ticket.is_release_sent())
                     .boxed(),
             );
         }
@@ -56,11 +62,11 @@ pub async fn unify_tokens(session: &Session, views: &[&HoldView]) -> Result<bool
         .buffer_unordered(MAX_CONCURRENT_REQUESTS)
         .try_collect()
         .await?;
-    if raised.contains(&None) || !views().all(|view| view.is_held()) {
+    if raised.contains(&false) || !own.iter().all(|view| view.is_held()) {
         return Ok(false);
     }
     let group = tickets.keys().next().copied();
-    for ticket in tickets.values() {
+    for ticket in tickets.values().filter(|ticket| !ticket.is_release_sent()) {
         *ticket.multi_lock_group.lock_unpoisoned() = group;
         ticket.promote_token(token);
     }
