@@ -46,7 +46,8 @@ impl Keys {
             Kind::Read => "read",
             Kind::Semaphore { .. } => "permits",
         };
-        let id = Uuid::new_v4().simple();
+        // The high bit keeps the key out of `go_rw_mutex_nodes`.
+        let id = Uuid::from_u128(Uuid::new_v4().as_u128() | 1 << 127).simple();
         format!("{}{}/{kind}/{id}", self.prefix, request.lock)
     }
 
@@ -78,7 +79,7 @@ impl Keys {
         }
     }
 
-    /// Returns ranges that include the nodes of Go's `RWMutex` until the year 2065, and few others.
+    /// Returns ranges that include the nodes of Go's `RWMutex` until the year 2065.
     pub fn go_rw_mutex_nodes(&self, lock: &str) -> [KeyRange; 2] {
         ["read", "write"].map(|kind| KeyRange {
             key: format!("{}{lock}/{kind}/1", self.prefix).into(),
@@ -155,4 +156,21 @@ pub fn is_go_rw_mutex(path: &str) -> bool {
 
 fn node_id(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tickets_are_outside_the_ranges_of_go_nodes() {
+        let keys = Keys::new("locks");
+        let [_, writers] = keys.go_rw_mutex_nodes("a");
+        let writers = writers.key..writers.range_end;
+        assert!(writers.contains(&b"locks/a/write/1700000000000000000".to_vec()));
+        for _ in 0..1000 {
+            let path = keys.new_node(&Request::for_ticket("a", "b:1"));
+            assert!(!writers.contains(&path.clone().into_bytes()), "{path}");
+        }
+    }
 }
