@@ -51,7 +51,9 @@ impl Leases {
     /// Returns `None` if the session has expired.
     async fn renew(self, connection: &Connection, ttl: Duration) -> Result<Option<Self>> {
         let expires_at = clock::now() + ttl;
-        let Some(raft_term) = connection.keep_lease_alive(self.current).await? else {
+        let renewed = connection.keep_lease_alive(self.current).await?;
+        // Before 3.6.5, etcd can acknowledge the renewal of an expired lease that it is revoking.
+        let Some(raft_term) = renewed.filter(|_| clock::now() < self.expires_at) else {
             return Ok(None);
         };
         let mut earlier = Vec::new();

@@ -1,5 +1,7 @@
 //! Reordered requests and isolated leaders, which the public API cannot produce on demand.
 
+use tokio::time::sleep;
+
 use super::*;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
@@ -64,18 +66,30 @@ async fn rebind_from_an_outdated_read_changes_nothing() -> anyhow::Result<()> {
     // A Go client has queued since the read.
     let queue = etcd.fetch_queue(&request).await?;
     let go_node = PutRequest {
-        key: etcd
-            .keys
-            .queue("a")
-            .key
-            .into_iter()
-            .chain(*b"read/1700000000000000000")
-            .collect(),
+        key: [&etcd.keys.queue("a").key[..], b"read/1700000000000000000"].concat(),
         lease: first,
         ..PutRequest::default()
     };
     connection.put(go_node).await?;
     assert_eq!(rebind_to(second, &queue).await?, Some(first));
+    Ok(())
+}
+
+#[tokio::test]
+async fn late_keep_alive_does_not_extend_the_session() -> anyhow::Result<()> {
+    let server = Service::etcd();
+    let etcd = connect(&server)?;
+    let connection = etcd.cluster.client().await?;
+    // etcd rounds this up to 2 s, and so still acknowledges the keep-alive.
+    let lease = SessionLease::new(Duration::from_secs(1));
+    let first = lease.get(&connection).await?;
+    sleep(Duration::from_millis(300)).await;
+    server.signal("STOP");
+    let (second, ()) = tokio::join!(lease.get(&connection), async {
+        sleep(Duration::from_millis(800)).await;
+        server.signal("CONT");
+    });
+    assert_ne!(second?.id, first.id);
     Ok(())
 }
 

@@ -82,7 +82,7 @@ async fn node_ahead_of_a_go_rw_mutex_is_not_modified() -> Result {
     let before = first_node(server)?;
     let lease = grant_lease(server)?;
     run(
-        &server,
+        server,
         &["put", "a/write/1700000000000000000", "", "--lease", &lease],
     )?;
 
