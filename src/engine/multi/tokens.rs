@@ -18,7 +18,7 @@ use crate::sync::MutexExt;
 ///
 /// A re-entered name also has an outer guard, whose token must rise too or its writes would be
 /// rejected. If that guard is a multi-lock, the same goes for its other names. `outer` has the
-/// outer guards that do not share a ticket with `own`. They may be released at any time.
+/// owner's earlier guards, which need not share a ticket with `own` and may be released at any time.
 pub async fn unify_tokens(
     session: &Session,
     own: &[&HoldView],
