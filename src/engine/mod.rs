@@ -1,27 +1,14 @@
 //! The backend-independent client: acquiring, renewing and releasing locks.
 //!
-//! Each module uses only those below it. To follow an acquire, start at [`reentry`].
+//! To follow an acquire, start at [`reentry`].
 //!
 //! | Module | Job |
 //! |---|---|
 //! | [`multi`] | Acquires all or any of several names |
 //! | [`reentry`] | Re-enters a name that the caller holds |
-//! | [`acquire`] | Picks a strategy for one name and runs it |
-//! | [`table`] | The per-name state that a client's tasks share |
-//! | [`owners`], [`call_path`] | Find the holds of the current owner and of enclosing `with` calls |
-//! | [`cached_read`] | A read hold that guards a cached value |
-//! | [`guard_part`] | What a guard owns for one name |
-//! | [`claim`] | A task's right to use a hold |
-//! | [`local_queue`] | Handoff between the tasks of one client |
-//! | [`hold`] | One ticket's requests, from acquire to release |
-//! | [`hold_view`] | A read-only view of a hold |
-//! | [`waiters`] | Rechecks and outages, shared by the waiters for one name |
-//! | [`events`] | Dispatches backend events to tickets |
-//! | [`watchdog`] | Lease renewal and expiry |
-//! | [`stall_monitor`] | Keeps the watchdog running while a task blocks a worker |
-//! | [`release`] | Releases that survive cancellation and outages |
-//! | [`session`] | The ticket registry and access to the backend |
-//! | [`ticket`] | The state machine of one ticket |
+//! | [`local`] | Shares tickets between the tasks of one client |
+//! | [`lease`] | One ticket's requests, from acquire to release, and the watchdog |
+//! | [`session`] | The ticket registry, event dispatch, releases and shutdown |
 //!
 //! # From a guard to the backend
 //!
@@ -42,41 +29,27 @@
 //! * Only holds that a task is using are renewed, so an abandoned future cannot keep a lock.
 //! * Loss is final: no later reply revives a guard.
 
-mod acquire;
-mod cached_read;
-mod call_path;
-mod claim;
-mod events;
-mod guard_part;
-mod hold;
-mod hold_view;
-mod local_queue;
+mod lease;
+mod local;
 mod multi;
-mod owners;
 mod reentry;
-mod release;
 mod session;
-mod stall_monitor;
-mod table;
-mod ticket;
-mod waiters;
-mod watchdog;
 
 use std::sync::Arc;
 
-pub use acquire::{Acquire, LockOptions};
-pub use cached_read::CachedRead;
-pub use call_path::CallPath;
-pub use guard_part::GuardPart;
-pub use hold::Hold;
-pub use hold_view::HoldView;
+pub use lease::hold::Hold;
+pub use lease::hold_view::HoldView;
+pub use lease::waiters::RECHECK_INTERVAL;
+pub use local::acquire::{Acquire, LockOptions};
+pub use local::cached_read::CachedRead;
+pub use local::table::{IdlePolicy, LockEntry, LockTable};
 #[cfg(feature = "cli")]
 pub use multi::unify_tokens;
 pub use multi::{acquire_all, acquire_any};
+pub use reentry::call_path::CallPath;
+pub use reentry::guard_part::GuardPart;
+pub use session::ticket::CacheStatus;
 pub use session::{Session, SessionConfig};
-pub use table::{IdlePolicy, LockEntry, LockTable};
-pub use ticket::CacheStatus;
-pub use waiters::RECHECK_INTERVAL;
 
 use crate::protocol::BackendHandle;
 
@@ -86,8 +59,8 @@ impl Session {
     pub fn start(handle: BackendHandle, config: SessionConfig) -> Arc<Self> {
         let (sender, early_renewals) = tokio::sync::mpsc::unbounded_channel();
         let session = Arc::new(Self::new(handle.backend, config, sender));
-        events::spawn(&session, handle.events);
-        watchdog::spawn(&session, early_renewals);
+        session::events::spawn(&session, handle.events);
+        lease::watchdog::spawn(&session, early_renewals);
         session
     }
 }

@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::MAX_CONCURRENT_REQUESTS;
 use super::tokens::unify_tokens;
-use crate::engine::acquire::Acquire;
-use crate::engine::claim::Claim;
-use crate::engine::guard_part::GuardPart;
-use crate::engine::hold::Hold;
-use crate::engine::hold_view::HoldView;
+use crate::engine::lease::hold::Hold;
+use crate::engine::lease::hold_view::HoldView;
+use crate::engine::local::acquire::Acquire;
+use crate::engine::local::claim::Claim;
+use crate::engine::local::table::LockEntry;
+use crate::engine::reentry::guard_part::GuardPart;
 use crate::engine::session::RETRY_DELAY;
-use crate::engine::table::LockEntry;
-use crate::engine::ticket::Ticket;
+use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 
 /// The most names in one atomic request, which blocks the server while it runs.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use crate::engine::acquire::{Acquire, AcquireResult};
-use crate::engine::table::LockEntry;
+use crate::engine::local::acquire::{Acquire, AcquireResult};
+use crate::engine::local::table::LockEntry;
 use crate::error::LockError;
 
 /// Acquires whichever entry becomes available first, or re-enters that of an enclosing `with`.

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 
 use super::MAX_CONCURRENT_REQUESTS;
-use crate::engine::hold_view::HoldView;
+use crate::engine::lease::hold_view::HoldView;
 use crate::engine::session::Session;
-use crate::engine::ticket::Ticket;
-use crate::engine::watchdog::renew_one;
+use crate::engine::session::renewal::renew_one;
+use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 use crate::sync::MutexExt;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::claim::Claim;
-use super::guard_part::GuardPart;
-use super::hold::{Hold, PositionCallback, Wait};
-use super::local_queue::Permit;
+use super::queue::Permit;
 use super::table::{LockEntry, QueueKey};
+use crate::engine::lease::hold::{Hold, PositionCallback, Wait};
+use crate::engine::reentry::guard_part::GuardPart;
 use crate::error::LockError;
 use crate::owner::Owner;
 use crate::protocol::{Kind, Operation};
@@ -46,7 +46,7 @@ enum Strategy {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Role {
+pub(in crate::engine) enum Role {
     Standalone,
     /// The hold is provisional until the multi-lock has all its names.
     PartOfMultiLock,
@@ -54,9 +54,9 @@ pub(super) enum Role {
 
 /// One call to acquire a lock.
 pub struct Acquire<'a> {
-    pub(super) options: &'a LockOptions,
-    pub(super) owner: Option<Owner>,
-    pub(super) role: Role,
+    pub(in crate::engine) options: &'a LockOptions,
+    pub(in crate::engine) owner: Option<Owner>,
+    pub(in crate::engine) role: Role,
     strategy: Strategy,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Acquire<'a> {
     }
 
     /// A multi-lock's token is the largest of all names, which a local handoff would not exceed.
-    pub(super) fn for_multi_lock(self) -> Self {
+    pub(in crate::engine) fn for_multi_lock(self) -> Self {
         Self {
             role: Role::PartOfMultiLock,
             strategy: Strategy::Dedicated,
@@ -108,7 +108,7 @@ impl<'a> Acquire<'a> {
     }
 
     /// Inherits or joins another task's hold, if that needs no waiting.
-    pub(super) fn try_local_handoff(&self, entry: &LockEntry) -> Option<GuardPart> {
+    pub(in crate::engine) fn try_local_handoff(&self, entry: &LockEntry) -> Option<GuardPart> {
         match self.strategy {
             Strategy::LocalQueue => {
                 let mut turn = entry.try_turn(self.queue_key(entry))?;
@@ -123,7 +123,7 @@ impl<'a> Acquire<'a> {
     }
 
     /// Waits for the lock until `deadline`.
-    pub(super) async fn run_strategy(
+    pub(in crate::engine) async fn run_strategy(
         &self,
         entry: &Arc<LockEntry>,
         deadline: Instant,
@@ -155,7 +155,7 @@ impl<'a> Acquire<'a> {
     }
 
     /// Sends a single attempt that succeeds if the owner already holds the lock.
-    pub(super) async fn try_reenter(&self, entry: &LockEntry) -> AcquireResult {
+    pub(in crate::engine) async fn try_reenter(&self, entry: &LockEntry) -> AcquireResult {
         let wait = &Wait {
             attempt: Operation::Reenter,
             ..Wait::new(&entry.waiters, Instant::now())
@@ -250,7 +250,7 @@ impl<'a> Acquire<'a> {
         Ok(permit.map(GuardPart::from_permit))
     }
 
-    pub(super) fn lease(&self, entry: &LockEntry) -> Duration {
+    pub(in crate::engine) fn lease(&self, entry: &LockEntry) -> Duration {
         self.options.lease.unwrap_or(entry.session().config.lease)
     }
 
@@ -261,11 +261,11 @@ impl<'a> Acquire<'a> {
         }
     }
 
-    pub(super) fn new_hold(&self, entry: &LockEntry) -> Hold {
+    pub(in crate::engine) fn new_hold(&self, entry: &LockEntry) -> Hold {
         self.new_hold_for(entry, self.owner.as_ref())
     }
 
-    pub(super) fn new_hold_for(&self, entry: &LockEntry, owner: Option<&Owner>) -> Hold {
+    pub(in crate::engine) fn new_hold_for(&self, entry: &LockEntry, owner: Option<&Owner>) -> Hold {
         let session = entry.session();
         let ticket = session.register(
             entry.name.clone(),

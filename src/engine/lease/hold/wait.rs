@@ -8,8 +8,8 @@ use tokio::runtime::{self, Handle};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Hold;
+use crate::engine::lease::waiters::{MIN_OUTAGE, Waiters};
 use crate::engine::session::{RETRY_DELAY, ReplyFuture};
-use crate::engine::waiters::{MIN_OUTAGE, Waiters};
 use crate::error::LockError;
 use crate::protocol::{BackendError, Operation, Reply, Request, Result};
 

@@ -38,7 +38,7 @@ impl CallPath {
     }
 
     /// Returns the innermost level on the current path that satisfies `predicate`.
-    pub(super) fn find(predicate: impl Fn(&Level) -> bool) -> Option<Arc<Level>> {
+    pub(in crate::engine) fn find(predicate: impl Fn(&Level) -> bool) -> Option<Arc<Level>> {
         let search = |path: &Self| {
             iter::successors(path.0.as_ref(), |frame| frame.caller.0.as_ref())
                 .find(|frame| predicate(&frame.level))

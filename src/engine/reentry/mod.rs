@@ -3,19 +3,23 @@
 //! A lock is re-entered, without a request, if the current owner holds it in this client or an
 //! enclosing `with` holds it. An owner's hold in another client is re-entered through the backend.
 
+pub mod call_path;
+pub mod guard_part;
+pub mod owners;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::acquire::{Acquire, AcquireResult, Role};
-use super::call_path::CallPath;
-use super::claim::Claim;
-use super::guard_part::{GuardPart, Level};
-use super::hold::Wait;
-use super::owners::OwnerSlot;
-use super::table::LockEntry;
+use self::call_path::CallPath;
+use self::guard_part::{GuardPart, Level};
+use self::owners::OwnerSlot;
+use crate::engine::lease::hold::Wait;
+use crate::engine::local::acquire::{Acquire, AcquireResult, Role};
+use crate::engine::local::claim::Claim;
+use crate::engine::local::table::LockEntry;
 use crate::error::LockError;
 use crate::owner::Owner;
 use crate::protocol::{Feature, Kind};
@@ -84,7 +88,7 @@ impl Acquire<'_> {
     }
 
     /// Starts a new hold's `max_hold` timer, and lets the owner's other tasks re-enter it.
-    pub(super) fn activate(&self, entry: &LockEntry, part: GuardPart) -> GuardPart {
+    pub(in crate::engine) fn activate(&self, entry: &LockEntry, part: GuardPart) -> GuardPart {
         if let (GuardPart::Direct(claim), Some(limit)) = (&part, self.options.max_hold) {
             claim.hold().limit_to(limit);
         }
@@ -103,7 +107,7 @@ impl Acquire<'_> {
         }
     }
 
-    pub(super) fn enclosing_level(&self, entry: &LockEntry) -> Option<Arc<Level>> {
+    pub(in crate::engine) fn enclosing_level(&self, entry: &LockEntry) -> Option<Arc<Level>> {
         let client_id = &entry.session().config.client_id;
         CallPath::find(|level| {
             let request = &level.view.ticket.request;

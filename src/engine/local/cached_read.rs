@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use super::claim::Claim;
-use super::guard_part::GuardPart;
-use super::session::Session;
-use super::ticket::{CacheStatus, Ticket};
-use super::watchdog::apply_renewal;
+use crate::engine::reentry::guard_part::GuardPart;
+use crate::engine::session::Session;
+use crate::engine::session::renewal::apply_renewal;
+use crate::engine::session::ticket::{CacheStatus, Ticket};
 use crate::error::LockError;
 use crate::protocol::Operation;
 

@@ -17,17 +17,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use wait::{PositionCallback, Wait};
 
-use super::hold_view::HoldView;
-use super::session::{RETRY_DELAY, Session};
-use super::ticket::Ticket;
-use super::waiters::Waiters;
-use super::watchdog::renew_one;
+use crate::engine::lease::hold_view::HoldView;
+use crate::engine::lease::waiters::Waiters;
+use crate::engine::session::renewal::renew_one;
+use crate::engine::session::ticket::Ticket;
+use crate::engine::session::{RETRY_DELAY, Session};
 use crate::error::{LockError, LossReason, Lost};
 use crate::protocol::{BackendError, Kind, MAX_LEASE, Operation, Reply, Request};
 use crate::sync::MutexExt;
 
 pub struct Hold {
-    pub(super) session: Arc<Session>,
+    pub(in crate::engine) session: Arc<Session>,
     pub ticket: Arc<Ticket>,
     /// Has the token of the current use. Guards borrow it, so that they share no reference count.
     pub view: HoldView,
@@ -53,7 +53,7 @@ struct KeptCopy {
 }
 
 impl Hold {
-    pub(super) fn new(session: Arc<Session>, ticket: Arc<Ticket>) -> Self {
+    pub(in crate::engine) fn new(session: Arc<Session>, ticket: Arc<Ticket>) -> Self {
         Self {
             view: HoldView {
                 ticket: ticket.clone(),
@@ -228,7 +228,7 @@ impl Hold {
     }
 
     /// Makes the caller responsible for releasing the ticket.
-    pub(super) fn into_ticket(self) -> Arc<Ticket> {
+    pub(in crate::engine) fn into_ticket(self) -> Arc<Ticket> {
         self.release_on_drop.store(false, Relaxed);
         self.ticket.clone()
     }

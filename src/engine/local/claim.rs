@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::hold::Hold;
-use super::local_queue::{Permit, Turn};
-use super::ticket::Ticket;
+use super::queue::{Permit, Turn};
+use crate::engine::lease::hold::Hold;
+use crate::engine::session::ticket::Ticket;
 use crate::error::{LockError, Lost};
 
 /// A task's right to use a hold. Dropping it hands the lock off locally or releases it.

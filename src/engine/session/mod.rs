@@ -1,5 +1,10 @@
 //! One client's ticket registry and its access to the backend.
 
+pub mod events;
+mod release;
+pub mod renewal;
+pub mod ticket;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::pin::pin;
@@ -16,7 +21,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{self, unconstrained};
 use tokio::time::{Instant, sleep};
 
-use super::ticket::Ticket;
+use self::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::{Backend, BackendError, Capabilities, Kind, Reply, Request, Result};
 use crate::runtime::with_timers;
@@ -50,25 +55,25 @@ pub struct Session {
     /// The runtime that created the client, and runs its background work.
     pub runtime: Handle,
     /// Makes every waiter repeat its request, or notice that the client is closed.
-    pub(super) wake_waiters: Notify,
+    pub(in crate::engine) wake_waiters: Notify,
     /// The number of names for which a task is queued in the backend.
-    pub(super) awaited_names: AtomicUsize,
+    pub(in crate::engine) awaited_names: AtomicUsize,
     /// Cloned for each name whose holders are being looked up on behalf of waiting owners.
-    pub(super) owner_lookups: Arc<()>,
+    pub(in crate::engine) owner_lookups: Arc<()>,
     /// The shortest lease requested so far, which paces the watchdog.
-    pub(super) shortest_lease: watch::Sender<Duration>,
+    pub(in crate::engine) shortest_lease: watch::Sender<Duration>,
     /// Every ticket that the backend may know. Ordered by sequence number, to keep
     /// simulations deterministic.
     tickets: Mutex<BTreeMap<u64, Arc<Ticket>>>,
     early_renewals: UnboundedSender<EarlyRenewal>,
     last_sequence: AtomicU64,
-    pub(super) started: Instant,
+    pub(in crate::engine) started: Instant,
     is_closed: AtomicBool,
     is_runtime_gone: AtomicBool,
 }
 
 impl Session {
-    pub(super) fn new(
+    pub(in crate::engine) fn new(
         backend: Arc<dyn Backend>,
         config: SessionConfig,
         early_renewals: UnboundedSender<EarlyRenewal>,
@@ -126,7 +131,10 @@ impl Session {
     }
 
     /// Sends an acquiring request immediately, unless the client is closed.
-    pub(super) fn send<'a>(&self, mut call: ReplyFuture<'a>) -> Result<ReplyFuture<'a>, LockError> {
+    pub(in crate::engine) fn send<'a>(
+        &self,
+        mut call: ReplyFuture<'a>,
+    ) -> Result<ReplyFuture<'a>, LockError> {
         // Holding the registry keeps the request ahead of the releases of a concurrent `close`.
         let _tickets = self.tickets.lock_unpoisoned();
         self.ensure_open()?;
@@ -137,7 +145,7 @@ impl Session {
     }
 
     /// Creates and registers a ticket. Nothing is sent yet.
-    pub(super) fn register(
+    pub(in crate::engine) fn register(
         &self,
         lock: Arc<str>,
         kind: Kind,
@@ -158,7 +166,7 @@ impl Session {
         })
     }
 
-    pub(super) fn register_with(
+    pub(in crate::engine) fn register_with(
         &self,
         request_for: impl FnOnce(Arc<str>) -> Request,
     ) -> Arc<Ticket> {
@@ -186,7 +194,7 @@ impl Session {
         id.into()
     }
 
-    pub(super) fn schedule_early_renewal(&self, ticket: &Arc<Ticket>) {
+    pub(in crate::engine) fn schedule_early_renewal(&self, ticket: &Arc<Ticket>) {
         // Fails only after the runtime has shut down.
         let _ = self.early_renewals.send(EarlyRenewal {
             ticket: Arc::downgrade(ticket),
@@ -195,20 +203,23 @@ impl Session {
     }
 
     /// Removes a ticket from the registry. Returns whether it was registered.
-    pub(super) fn unregister(&self, ticket: &Ticket) -> bool {
+    pub(in crate::engine) fn unregister(&self, ticket: &Ticket) -> bool {
         self.tickets
             .lock_unpoisoned()
             .remove(&ticket.sequence)
             .is_some()
     }
 
-    pub(super) fn ticket(&self, id: &str) -> Option<Arc<Ticket>> {
+    pub(in crate::engine) fn ticket(&self, id: &str) -> Option<Arc<Ticket>> {
         let sequence = id.rsplit(':').next()?.split('.').next()?.parse().ok()?;
         let ticket = self.tickets.lock_unpoisoned().get(&sequence).cloned();
         ticket.filter(|ticket| *ticket.request.ticket == *id)
     }
 
-    pub(super) fn tickets_where(&self, predicate: impl Fn(&Ticket) -> bool) -> Vec<Arc<Ticket>> {
+    pub(in crate::engine) fn tickets_where(
+        &self,
+        predicate: impl Fn(&Ticket) -> bool,
+    ) -> Vec<Arc<Ticket>> {
         self.tickets
             .lock_unpoisoned()
             .values()
@@ -217,14 +228,14 @@ impl Session {
             .collect()
     }
 
-    pub(super) fn any_ticket(&self, predicate: impl Fn(&Ticket) -> bool) -> bool {
+    pub(in crate::engine) fn any_ticket(&self, predicate: impl Fn(&Ticket) -> bool) -> bool {
         self.tickets
             .lock_unpoisoned()
             .values()
             .any(|ticket| predicate(ticket))
     }
 
-    pub(super) fn for_each_ticket(&self, action: impl Fn(&Ticket)) {
+    pub(in crate::engine) fn for_each_ticket(&self, action: impl Fn(&Ticket)) {
         self.tickets
             .lock_unpoisoned()
             .values()
@@ -240,7 +251,7 @@ impl Session {
     }
 
     /// Rejects further acquires and ends every ticket. Returns the tickets, which are not released.
-    pub(super) fn shut_down(&self) -> Vec<Arc<Ticket>> {
+    pub(in crate::engine) fn shut_down(&self) -> Vec<Arc<Ticket>> {
         let mut registry = self.tickets.lock_unpoisoned();
         self.is_closed.store(true, Relaxed);
         let tickets: Vec<_> = mem::take(&mut *registry).into_values().collect();
@@ -253,12 +264,12 @@ impl Session {
     }
 
     /// Closes the client because its runtime has shut down. Nothing can be sent afterwards.
-    pub(super) fn on_runtime_gone(&self) {
+    pub(in crate::engine) fn on_runtime_gone(&self) {
         self.is_runtime_gone.store(true, Relaxed);
         self.shut_down();
     }
 
-    pub(super) fn is_runtime_gone(&self) -> bool {
+    pub(in crate::engine) fn is_runtime_gone(&self) -> bool {
         self.is_runtime_gone.load(Relaxed)
     }
 }

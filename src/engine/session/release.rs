@@ -10,8 +10,8 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::session::{RETRY_DELAY, Session};
 use super::ticket::Ticket;
+use super::{RETRY_DELAY, Session};
 use crate::error::{LossReason, Lost};
 use crate::protocol::{BackendError, MAX_LEASE, Operation, Reply};
 use crate::runtime::{enter_durable_timers, is_thread_exiting, with_timers};
@@ -31,7 +31,7 @@ enum Progress {
 
 impl Session {
     /// Ends a ticket and sends its release.
-    pub(super) fn release(self: &Arc<Self>, ticket: &Arc<Ticket>) -> PendingRelease {
+    pub(in crate::engine) fn release(self: &Arc<Self>, ticket: &Arc<Ticket>) -> PendingRelease {
         let was_held = ticket.end();
         ticket.releases_sent.fetch_add(1, Relaxed);
         let (session, ticket) = (self.clone(), ticket.clone());
@@ -63,7 +63,7 @@ impl Session {
     }
 
     /// Releases a cache's read hold if a writer is waiting for it.
-    pub(super) fn yield_to_writer(self: &Arc<Self>, ticket: &Arc<Ticket>) {
+    pub(in crate::engine) fn yield_to_writer(self: &Arc<Self>, ticket: &Arc<Ticket>) {
         if ticket.is_contended_cache() {
             self.release(ticket);
         }
@@ -142,9 +142,9 @@ mod tests {
     use std::sync::atomic::AtomicBool;
     use std::time::Duration;
 
+    use super::renewal::apply_renewal;
     use super::*;
     use crate::engine::SessionConfig;
-    use crate::engine::watchdog::apply_renewal;
     use crate::protocol::{
         Backend, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request, Result,
     };

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::session::Session;
+use super::Session;
+use super::renewal::renew;
 use super::ticket::Ticket;
-use super::watchdog::renew;
 use crate::protocol::{Event, Operation, Request};
 use crate::telemetry;
 

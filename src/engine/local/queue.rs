@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
-use super::hold::{Hold, Wait};
-use super::ticket::Ticket;
+use crate::engine::lease::hold::{Hold, Wait};
+use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::LOCAL_HANDOFF_WINDOW;
 use crate::sync::MutexExt;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Hold, Wait};
-use crate::engine::waiters::RECHECK_INTERVAL;
+use crate::engine::lease::waiters::RECHECK_INTERVAL;
 use crate::protocol::{HANDOFF_LEASE, RELAXED_RECHECK_INTERVAL, Request};
 
 /// How long a ticket relies on the rechecks of older tickets. Only its own request restores its

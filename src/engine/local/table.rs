@@ -12,12 +12,12 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::claim::Claim;
-use super::local_queue::{LocalQueue, Permit, Turn};
-use super::owners::Owners;
-use super::session::Session;
-use super::ticket::Ticket;
-use super::waiters::Waiters;
-use super::watchdog::WATCHDOG_INTERVAL;
+use super::queue::{LocalQueue, Permit, Turn};
+use crate::engine::lease::waiters::Waiters;
+use crate::engine::lease::watchdog::WATCHDOG_INTERVAL;
+use crate::engine::reentry::owners::Owners;
+use crate::engine::session::Session;
+use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 use crate::owner::Owner;
 use crate::protocol::{Feature, Kind};
@@ -40,7 +40,7 @@ pub struct LockTable {
 
 pub struct LockEntry {
     pub name: Arc<str>,
-    pub(super) waiters: Waiters,
+    pub(in crate::engine) waiters: Waiters,
     table: Arc<LockTable>,
     /// Created on demand. There is rarely more than one.
     queues: Mutex<SmallVec<[KeyedQueue; 1]>>,
@@ -96,15 +96,15 @@ impl LockEntry {
         &self.table.session
     }
 
-    pub(super) fn supports(&self, feature: Feature) -> bool {
+    pub(in crate::engine) fn supports(&self, feature: Feature) -> bool {
         self.session().capabilities().supports(feature)
     }
 
-    pub(super) fn owners(&self) -> &Owners {
+    pub(in crate::engine) fn owners(&self) -> &Owners {
         self.owners.get_or_init(Box::default)
     }
 
-    pub(super) fn queue(&self, key: QueueKey) -> Arc<LocalQueue> {
+    pub(in crate::engine) fn queue(&self, key: QueueKey) -> Arc<LocalQueue> {
         let mut queues = self.queues.lock_unpoisoned();
         if let Some(known) = queues.iter().find(|known| known.key == key) {
             return known.queue.clone();
@@ -119,7 +119,7 @@ impl LockEntry {
     }
 
     /// Waits for the front of the local queue. Returns `None` at the deadline.
-    pub(super) async fn turn(
+    pub(in crate::engine) async fn turn(
         &self,
         key: QueueKey,
         deadline: Instant,
@@ -165,7 +165,7 @@ impl LockEntry {
     }
 
     /// Returns the turn if it is free and the queue may contain an idle hold.
-    pub(super) fn try_turn(&self, key: QueueKey) -> Option<Turn> {
+    pub(in crate::engine) fn try_turn(&self, key: QueueKey) -> Option<Turn> {
         let queue = self.queue(key);
         if queue.is_empty() {
             None
@@ -175,7 +175,7 @@ impl LockEntry {
     }
 
     /// Joins the current readers' hold, or the one that they left for queued readers.
-    pub(super) fn join_shared_read(&self, key: QueueKey) -> Option<Arc<Permit>> {
+    pub(in crate::engine) fn join_shared_read(&self, key: QueueKey) -> Option<Arc<Permit>> {
         let mut shared_read = self.shared_read.lock_unpoisoned();
         let permit = shared_read.upgrade().or_else(|| {
             let permit = Arc::new(self.queue(key).take_spare_permit()?);
@@ -189,12 +189,12 @@ impl LockEntry {
         })
     }
 
-    pub(super) fn publish_shared_read(&self, permit: &Arc<Permit>) {
+    pub(in crate::engine) fn publish_shared_read(&self, permit: &Arc<Permit>) {
         *self.shared_read.lock_unpoisoned() = Arc::downgrade(permit);
     }
 
     /// Records a new holder and applies the idle policy.
-    pub(super) fn on_acquired(self: &Arc<Self>, claim: &Claim) {
+    pub(in crate::engine) fn on_acquired(self: &Arc<Self>, claim: &Claim) {
         let ticket = claim.ticket();
         *self.last_holder.lock_unpoisoned() = Arc::downgrade(ticket);
         if self.table.idle_policy == IdlePolicy::Retain && claim.hold().is_first_use() {

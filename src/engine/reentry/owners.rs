@@ -9,9 +9,9 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, sleep_until};
 
 use super::guard_part::Level;
-use super::hold_view::HoldView;
-use super::session::Session;
-use super::waiters::RECHECK_INTERVAL;
+use crate::engine::lease::hold_view::HoldView;
+use crate::engine::lease::waiters::RECHECK_INTERVAL;
+use crate::engine::session::Session;
 use crate::owner::Owner;
 use crate::protocol::Kind;
 use crate::sync::MutexExt;

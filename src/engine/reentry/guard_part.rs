@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::claim::Claim;
-use super::hold::Hold;
-use super::hold_view::HoldView;
-use super::local_queue::Permit;
+use crate::engine::lease::hold::Hold;
+use crate::engine::lease::hold_view::HoldView;
+use crate::engine::local::claim::Claim;
+use crate::engine::local::queue::Permit;
 use crate::error::{LockError, Lost};
 use crate::protocol::Kind;
 use crate::sync::MutexExt;
@@ -45,7 +45,7 @@ enum Source {
 }
 
 impl GuardPart {
-    pub(super) fn from_permit(permit: impl Into<Arc<Permit>>) -> Self {
+    pub(in crate::engine) fn from_permit(permit: impl Into<Arc<Permit>>) -> Self {
         Self::Direct(Claim::Permit(permit.into()))
     }
 
@@ -170,7 +170,7 @@ impl GuardPart {
 
 impl Level {
     /// Re-enters if no sibling is in the way.
-    pub(super) fn try_enter(
+    pub(in crate::engine) fn try_enter(
         self: &Arc<Self>,
         kind: Kind,
         max_hold: Option<Duration>,
@@ -183,7 +183,7 @@ impl Level {
     }
 
     /// Re-enters after the siblings that came first.
-    pub(super) async fn enter(
+    pub(in crate::engine) async fn enter(
         self: &Arc<Self>,
         kind: Kind,
         max_hold: Option<Duration>,
@@ -197,7 +197,7 @@ impl Level {
     }
 
     /// Re-enters without excluding siblings, as an owner does.
-    pub(super) fn share(self: Arc<Self>, max_hold: Option<Duration>) -> GuardPart {
+    pub(in crate::engine) fn share(self: Arc<Self>, max_hold: Option<Duration>) -> GuardPart {
         match max_hold {
             None => GuardPart::Reentrant(self),
             Some(_) => self.nest(self.kind, max_hold, None),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::ticket::Ticket;
+use crate::engine::session::ticket::Ticket;
 use crate::error::LossReason;
 
 /// Observes a hold without keeping it alive.

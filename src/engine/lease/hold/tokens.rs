@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Hold;
-use crate::engine::watchdog::renew_one;
+use crate::engine::session::renewal::renew_one;
 use crate::protocol::TOKENS_PER_GRANT;
 
 impl Hold {

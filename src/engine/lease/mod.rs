@@ -1,0 +1,7 @@
+//! One ticket's life: acquiring it, renewing it and releasing it.
+
+pub mod hold;
+pub mod hold_view;
+mod stall_monitor;
+pub mod waiters;
+pub mod watchdog;

@@ -1,0 +1,90 @@
+//! The background task that renews leases and releases holds that have run out.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::stall_monitor::Heartbeat;
+use crate::engine::session::renewal::renew;
+use crate::engine::session::ticket::Ticket;
+use crate::engine::session::{EarlyRenewal, Session};
+
+/// The longest pause between two passes. With a short lease it is a quarter of the lease.
+pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
+
+pub fn spawn(session: &Arc<Session>, early_renewals: UnboundedReceiver<EarlyRenewal>) {
+    let watchdog = Watchdog {
+        session: Arc::downgrade(session),
+        heartbeat: Heartbeat::register(&session.runtime),
+        shortest_lease: session.shortest_lease.subscribe(),
+    };
+    tokio::spawn(watchdog.run());
+    tokio::spawn(renew_short_leases(Arc::downgrade(session), early_renewals));
+}
+
+/// Extends handoff leases to full ones, without waiting for the next pass.
+async fn renew_short_leases(
+    session: Weak<Session>,
+    mut early_renewals: UnboundedReceiver<EarlyRenewal>,
+) {
+    while let Some(EarlyRenewal { ticket, due }) = early_renewals.recv().await {
+        if ticket.strong_count() > 0 {
+            sleep_until(due).await;
+        }
+        if let Some(ticket) = ticket.upgrade()
+            && ticket.is_held()
+            && let Some(session) = session.upgrade()
+        {
+            tokio::spawn(renew(session, vec![ticket]));
+        }
+    }
+}
+
+struct Watchdog {
+    session: Weak<Session>,
+    heartbeat: Arc<Heartbeat>,
+    shortest_lease: watch::Receiver<Duration>,
+}
+
+impl Watchdog {
+    async fn run(mut self) {
+        loop {
+            let period = WATCHDOG_INTERVAL.min(*self.shortest_lease.borrow_and_update() / 4);
+            let next_pass = Instant::now() + period;
+            self.heartbeat.expect_next_within(period);
+            let Some(session) = self.session.upgrade() else {
+                return;
+            };
+            // The guard of an overdue hold may live on, but must not block other clients.
+            for ticket in session.tickets_where(Ticket::is_overdue) {
+                session.release(&ticket);
+            }
+            // Detect a dead server early: its replacement may grant our locks to other clients.
+            if session.any_ticket(Ticket::is_in_use) {
+                session.backend.probe();
+            }
+            // Not awaited: an unresponsive shard must not delay the renewals on other shards.
+            let due = session.tickets_where(|ticket| {
+                ticket.needs_renewal(period) && !ticket.is_renewing.swap(true, Relaxed)
+            });
+            if !due.is_empty() {
+                tokio::spawn(renew(session.clone(), due));
+            }
+            drop(session);
+            let _ = timeout_at(next_pass, self.shortest_lease.changed()).await;
+        }
+    }
+}
+
+impl Drop for Watchdog {
+    /// The task is dropped before its session only when the runtime shuts down.
+    fn drop(&mut self) {
+        if let Some(session) = self.session.upgrade() {
+            session.on_runtime_gone();
+        }
+    }
+}
