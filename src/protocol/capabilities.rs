@@ -23,7 +23,7 @@ pub enum Feature {
     PerLockLeases,
     /// A read/write lock does not exclude a plain lock with the same name.
     IndependentRwLocks,
-    /// `Operation::Transfer`.
+    /// `Operation::Detach` and `Operation::Transfer`.
     Transfer,
     /// `Operation::Resize` and `Operation::ReadSize`.
     Resize,

@@ -153,6 +153,9 @@ pub enum Operation {
     Renew,
     /// Turns a hold into a kept hold, which outlives its client and expires after the lease.
     Keep,
+    /// Like `Keep`, but replies `Busy` and changes nothing if the hold's owner has another live
+    /// hold on the lock. Whoever resumed the kept hold would share the lock with that one.
+    Detach,
     /// Releases a hold or leaves the queue.
     Release,
     /// Like `Release`, but needs only the ticket, and notifies the ticket's client.
@@ -166,6 +169,11 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// Returns whether a grant means that the hold has moved to its kept ticket.
+    pub fn keeps_hold(self) -> bool {
+        matches!(self, Self::Keep | Self::Detach)
+    }
+
     /// Returns the operation's name in the Lua scripts and SQL functions.
     pub fn wire_name(self) -> &'static str {
         match self {
@@ -173,7 +181,7 @@ impl Operation {
             Self::TryAcquire => "try",
             Self::Reenter => "enter",
             Self::Renew => "renew",
-            Self::Keep => "keep",
+            Self::Keep | Self::Detach => "keep",
             Self::Release => "release",
             Self::Revoke => "end",
             Self::Transfer => "transfer",

@@ -59,7 +59,8 @@ impl LockState {
             Operation::TryAcquire => self.try_acquire(caller),
             Operation::Reenter => self.reenter(caller),
             Operation::Renew => self.renew(caller),
-            Operation::Keep => self.keep(caller),
+            Operation::Detach if self.is_reentered(caller.ticket()) => Reply::Busy,
+            Operation::Keep | Operation::Detach => self.keep(caller),
             Operation::Release => self.release(caller),
             Operation::Revoke => self.revoke(caller.ticket()),
             Operation::Transfer => self.transfer(caller),
@@ -372,6 +373,16 @@ impl LockState {
 
     fn is_held_by(&self, owner: &str) -> bool {
         self.holders().any(|holder| holder.owner() == owner)
+    }
+
+    /// Returns whether `ticket` holds the lock beside another live hold of the same owner.
+    fn is_reentered(&self, ticket: &str) -> bool {
+        let live = self.holds.iter().filter(|hold| hold.is_live());
+        let (own, others): (Vec<_>, Vec<_>) = live
+            .map(|hold| &hold.entry)
+            .partition(|holder| holder.ticket() == ticket);
+        own.first()
+            .is_some_and(|own| others.iter().any(|other| other.owner() == own.owner()))
     }
 
     /// Returns the permit limit of the current holders.

@@ -31,6 +31,7 @@ impl Tickets {
                 self.holds.remove(ticket);
                 return;
             }
+            (Operation::Detach, Reply::Busy) => return,
             (Operation::Transfer, _) => self.forget(request.owner_or_ticket()),
             _ => {}
         }
@@ -48,7 +49,7 @@ impl Tickets {
                     },
                 );
             }
-            Reply::Granted(_) if operation != Operation::Keep => {
+            Reply::Granted(_) if !operation.keeps_hold() => {
                 self.holds.insert(ticket.clone());
             }
             _ => {}

@@ -53,7 +53,7 @@ impl Maintenance {
     }
 
     pub fn on_request(&self, operation: Operation, ticket: &str) {
-        if matches!(operation, Operation::Release | Operation::Keep) {
+        if operation == Operation::Release || operation.keeps_hold() {
             self.polled.lock_unpoisoned().remove(ticket);
         }
     }
@@ -61,10 +61,12 @@ impl Maintenance {
     /// Records the reply for one of this client's own tickets.
     pub fn on_reply(&self, operation: Operation, ticket: &Arc<str>, reply: Reply) {
         self.activity.notify_one();
-        if matches!(reply, Reply::Granted(_))
-            && operation != Operation::Keep
-            && self.connection.info().is_some_and(|info| !info.is_direct)
-        {
+        let is_holding = match reply {
+            Reply::Granted(_) => !operation.keeps_hold(),
+            Reply::Busy => operation == Operation::Detach,
+            _ => false,
+        };
+        if is_holding && self.connection.info().is_some_and(|info| !info.is_direct) {
             self.polled.lock_unpoisoned().insert(ticket.clone());
         }
     }

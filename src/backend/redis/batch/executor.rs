@@ -33,7 +33,10 @@ impl LockCommand {
     }
 
     fn extends_hold(self) -> bool {
-        matches!(self, Self::Apply(Operation::Renew | Operation::Keep))
+        matches!(
+            self,
+            Self::Apply(Operation::Renew | Operation::Keep | Operation::Detach)
+        )
     }
 }
 

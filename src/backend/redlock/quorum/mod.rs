@@ -78,7 +78,9 @@ impl Backend for Quorum {
                 acquire::acquire(members, operation, request).await
             }
             Operation::Renew => hold::renew(members, request).await,
-            Operation::Transfer => Err(CAPABILITIES.unsupported(Feature::Transfer)),
+            Operation::Detach | Operation::Transfer => {
+                Err(CAPABILITIES.unsupported(Feature::Transfer))
+            }
             Operation::Resize | Operation::ReadSize => {
                 Err(CAPABILITIES.unsupported(Feature::Resize))
             }
