@@ -72,6 +72,7 @@ mod tests {
     use crate::{Client, support::server::Server};
 
     #[tokio::test]
+    #[ignore = "needs Redis"]
     async fn locks_are_lost_after_system_suspend() {
         let server = Server::start();
         let client = Client::connect(server.url()).await.unwrap();

@@ -166,6 +166,7 @@ fn start_http_server() -> Result<u16> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn unavailable_at_connect() -> Result<()> {
     let closed = || loopback(free_port());
     let plaintext = Server::start();
@@ -199,6 +200,7 @@ async fn unavailable_at_connect() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis, and the servers of the enabled features"]
 async fn refused_at_connect() {
     let primary = Server::start();
     let address = loopback(primary.port());
@@ -253,6 +255,7 @@ async fn refused_at_connect() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn refused_request() -> Result<()> {
     let errors = [
         redis_refusals().await?,
@@ -344,6 +347,7 @@ async fn zookeeper_refusals() -> Result<Vec<LockError>> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn upgrade_deadlock() -> Result<()> {
     let server = Server::start();
     let client = Client::connect(server.url()).await?;
@@ -359,6 +363,7 @@ async fn upgrade_deadlock() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn lost_lock() -> Result<()> {
     let server = Server::start();
     let client = Client::connect(server.url()).await?;
@@ -376,6 +381,7 @@ async fn lost_lock() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn unavailable_during_a_request() -> Result<()> {
     let server = Server::start();
     let client = Client::connect(server.url()).await?;
@@ -394,6 +400,7 @@ async fn unavailable_during_a_request() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn closed_client() -> Result<()> {
     let server = Server::start();
     let client = Client::connect(server.url()).await?;

@@ -32,6 +32,7 @@ async fn assert_not_starved(server: Service, round_trip: Duration) -> Result {
 
 #[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn is_not_starved_on_postgres() -> Result {
     assert_not_starved(Service::postgres(), LEASE / 2).await
 }
@@ -39,6 +40,7 @@ async fn is_not_starved_on_postgres() -> Result {
 /// A request can wait for a poll, so it takes up to two round trips.
 #[cfg(feature = "mysql")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn is_not_starved_on_mysql() -> Result {
     assert_not_starved(Service::mysql(), LEASE * 28 / 100).await
 }

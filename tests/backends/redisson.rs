@@ -7,6 +7,7 @@ use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{Fixture, LEASE};
 use crate::scenarios::run_fault_scenarios;
 use crate::support::fence::Fence;
+use crate::support::progress::Progress;
 use crate::support::resp::Connection;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
@@ -15,12 +16,13 @@ use crate::{MILLI, Result};
 
 #[test]
 #[ignore = "long: run by scripts/nightly services"]
-fn survives_faults() -> Result {
-    run_fault_scenarios("redisson::survives_faults", Service::redisson)
+fn survives_faults_nightly() -> Result {
+    run_fault_scenarios("redisson::survives_faults_nightly", Service::redisson)
 }
 
 /// Readers yield to a waiting writer, but must not yield to each other once it has timed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn readers_wait_only_for_writers() -> Result {
     let server = Service::redisson();
     // Unrelated keys in the same database must be ignored.
@@ -51,11 +53,12 @@ async fn readers_wait_only_for_writers() -> Result {
 
 /// Both use the same keys, so exclusion and handoff work in both directions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis and Java"]
 async fn shares_locks_with_java() -> Result {
     let server = Service::redisson();
     let client = Client::connect(server.url()).lease(LEASE).await?;
     let fixture = Fixture {
-        test: "redisson::survives_faults",
+        test: "redisson::survives_faults_nightly",
         server,
         fence: Fence::start(),
         client,
@@ -93,6 +96,7 @@ async fn shares_locks_with_java() -> Result {
         ["write", "read"],
         ["read", "write"],
     ];
+    let progress = Progress::default();
     let handoffs = async {
         for [theirs, ours] in kinds.iter().cycle().take(20) {
             for reply in [
@@ -128,10 +132,11 @@ async fn shares_locks_with_java() -> Result {
                 request(&mut java, &format!("two unlock {theirs} a")).await,
                 "unlocked"
             );
+            progress.advance();
         }
         anyhow::Ok(())
     };
-    with_timeout("the last handoff", handoffs).await?;
+    progress.watch(handoffs).await?;
 
     // Both sides increment a counter with a non-atomic read and write.
     let mut redis = Connection::to(port);

@@ -87,6 +87,7 @@ async fn acquire_both(
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn shows_a_deadlock_and_breaks_it_after_confirmation() -> Result {
     let server = Server::start();
     let dashboard = Dashboard::start(&server.url()).await?;
@@ -120,6 +121,7 @@ async fn shows_a_deadlock_and_breaks_it_after_confirmation() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn shows_a_killed_holder_as_unresponsive() -> Result {
     let fixture = Fixture::new().await?;
     let url = fixture.server.url();
@@ -136,6 +138,7 @@ async fn shows_a_killed_holder_as_unresponsive() -> Result {
 
 /// Semaphore permits have no task or owner to distinguish them by.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn distinguishes_clients_with_the_same_name() -> Result {
     let server = Server::start();
     let dashboard = Dashboard::start(&server.url()).await?;
@@ -150,6 +153,7 @@ async fn distinguishes_clients_with_the_same_name() -> Result {
 
 #[cfg(feature = "zookeeper")]
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn releases_a_lock_on_a_backend_without_leases() -> Result {
     let server = crate::support::service::Service::zookeeper();
     let client = Client::connect(server.url()).name("report").await?;
@@ -168,6 +172,7 @@ async fn releases_a_lock_on_a_backend_without_leases() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn scans_and_renders_many_locks_incrementally() -> Result {
     let server = Server::start();
     let dashboard = Dashboard::start(&server.url()).await?;
@@ -200,6 +205,7 @@ async fn scans_and_renders_many_locks_incrementally() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn counts_every_handoff() -> Result {
     let server = Server::start();
     let client = Client::connect(server.url()).await?;
@@ -254,6 +260,7 @@ async fn counts_every_handoff() -> Result {
 
 /// Observing handoffs needs a pattern subscription.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn handoffs_cannot_be_observed_on_postgres() -> Result {
     let socket = closed_port()?;
     let url = format!("postgres://{}", socket.local_addr()?);
@@ -263,6 +270,7 @@ async fn handoffs_cannot_be_observed_on_postgres() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn prompts_for_the_new_token_after_a_restart() -> Result {
     let server = Server::start();
     let mut first = Dashboard::start_on(&server.url(), "0.0.0.0:0").await?;
@@ -290,6 +298,7 @@ async fn release_body(client: &Client) -> Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn loopback_listener_rejects_foreign_hosts_and_origins() -> Result {
     let Fixture { server, client } = Fixture::new().await?;
     let guard = client.lock("a").await?;
@@ -322,6 +331,7 @@ async fn loopback_listener_rejects_foreign_hosts_and_origins() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn public_listener_requires_the_token() -> Result {
     let Fixture { server, client } = Fixture::new().await?;
     let guard = client.lock("a").await?;
@@ -355,6 +365,7 @@ async fn release_request(client: &Client) -> Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn refuses_a_release_from_another_origin() -> Result {
     let fixture = Fixture::new().await?;
     let dashboard = Dashboard::start(&fixture.server.url()).await?;
@@ -381,6 +392,7 @@ async fn refuses_a_release_from_another_origin() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn read_only_page_shows_escaped_names_and_cannot_release() -> Result {
     let fixture = Fixture::new().await?;
     let url = fixture.server.url();

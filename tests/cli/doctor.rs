@@ -10,6 +10,7 @@ use crate::support::server::Server;
 use crate::support::time::eventually;
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn passes_a_healthy_server() -> Result {
     let fixture = Fixture::new().await?;
     let outcome = fixture.run("doctor").await?;
@@ -20,6 +21,7 @@ async fn passes_a_healthy_server() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reports_an_eviction_policy_as_json() -> Result {
     let fixture = Fixture::new().await?;
     fixture
@@ -38,6 +40,7 @@ async fn reports_an_eviction_policy_as_json() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reports_permission_persistence_and_replication_problems() -> Result {
     let fixture = Fixture::new().await?;
     let directory = tempfile::tempdir()?;
@@ -68,6 +71,7 @@ async fn reports_permission_persistence_and_replication_problems() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reports_an_unreachable_redlock_server() -> Result {
     let fixture = Fixture::new().await?;
     let mut servers = [(); 3].map(|()| Server::start());
@@ -85,6 +89,7 @@ async fn reports_an_unreachable_redlock_server() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_warning_does_not_fail() -> Result {
     let outcome = Fixture::new().await?.run("doctor --json").await?;
     let findings: Vec<Value> = serde_json::from_str(&outcome.assert_code(0).stdout)?;
@@ -98,6 +103,7 @@ async fn a_warning_does_not_fail() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn fails_without_any_one_of_the_required_commands() -> Result {
     const COMMANDS: &str = "info time exists pexpire pttl hdel hgetall hmget hset lindex lpop \
         lpos lrange lrem rpush publish pubsub scan";
@@ -123,6 +129,7 @@ async fn fails_without_any_one_of_the_required_commands() -> Result {
 
 #[cfg(all(feature = "postgres", feature = "etcd", feature = "zookeeper"))]
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn passes_the_other_backends_and_leaves_no_locks() -> Result {
     use crate::support::service::Service;
 
@@ -149,6 +156,7 @@ async fn passes_the_other_backends_and_leaves_no_locks() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn passes_with_the_acl_rules_that_the_error_suggests() -> Result {
     let fixture = Fixture::new().await?;
     let port = fixture.server.port();

@@ -4,6 +4,7 @@ use crate::Result;
 use crate::harness::Fixture;
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn completions_list_only_public_options() -> Result {
     let outcome = Fixture::new().await?.run("completions bash").await?;
     outcome.assert_stdout("--max-hold");
@@ -12,6 +13,7 @@ async fn completions_list_only_public_options() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn man_pages_include_the_long_help() -> Result {
     let directory = tempfile::tempdir()?;
     let args = format!("man {}", directory.path().display());

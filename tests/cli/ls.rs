@@ -5,6 +5,7 @@ use crate::harness::Fixture;
 use crate::harness::terminal::{CTRL_C, Terminal};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn fails_if_no_lock_matches() -> Result {
     let fixture = Fixture::new().await?;
     let _guard = fixture.client.lock("a").await?;
@@ -21,6 +22,7 @@ async fn fails_if_no_lock_matches() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn watch_works_in_a_terminal_of_unknown_size() -> Result {
     let fixture = Fixture::new().await?;
     let mut terminal = Terminal::start(&fixture, r#"exec "$PROGRAM" ls --watch"#)?;

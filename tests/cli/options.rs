@@ -6,6 +6,7 @@ use crate::Result;
 use crate::harness::{Fixture, PROGRAM};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn accepts_the_flags_of_flock() -> Result {
     let fixture = Fixture::new().await?;
     let _reader = fixture.client.rw_lock("a").read().await?;
@@ -23,6 +24,7 @@ async fn accepts_the_flags_of_flock() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn quiet_hides_a_busy_lock_but_not_an_error() -> Result {
     let fixture = Fixture::new().await?;
     let _guard = fixture.client.lock("a").await?;
@@ -39,6 +41,7 @@ async fn quiet_hides_a_busy_lock_but_not_an_error() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn lease_and_namespace_override_the_url_and_are_inherited() -> Result {
     let fixture = Fixture::new().await?;
     let _in_default_namespace = fixture.client.lock("a").await?;
@@ -61,6 +64,7 @@ async fn lease_and_namespace_override_the_url_and_are_inherited() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn rejects_the_memory_backend_in_any_spelling() -> Result {
     let fixture = Fixture::new().await?;
     for url in [
@@ -78,6 +82,7 @@ async fn rejects_the_memory_backend_in_any_spelling() -> Result {
 
 #[cfg(feature = "zookeeper")]
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn rejects_unsupported_options_before_the_command_starts() -> Result {
     let fixture = Fixture::new().await?;
     let zookeeper = crate::support::service::Service::zookeeper();
@@ -93,6 +98,7 @@ async fn rejects_unsupported_options_before_the_command_starts() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn never_prints_the_control_characters_of_a_name() -> Result {
     const NAME: &str = "a\u{202e}b\x1b[2J\u{9b}";
     let fixture = Fixture::new().await?;
@@ -122,6 +128,7 @@ async fn never_prints_the_control_characters_of_a_name() -> Result {
 
 #[cfg(feature = "zookeeper")]
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn write_lock_excludes_readers() -> Result {
     let fixture = Fixture::new().await?;
     let zookeeper = crate::support::service::Service::zookeeper();

@@ -6,6 +6,7 @@ use crate::Result;
 use crate::harness::{Fixture, Outcome};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn closed_stdout_exits_quietly() -> Result {
     let fixture = Fixture::new().await?;
     for args in ["completions bash", "ls --watch --json"] {
@@ -17,6 +18,7 @@ async fn closed_stdout_exits_quietly() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn closed_stderr_preserves_the_exit_code() -> Result {
     let fixture = Fixture::new().await?;
     let _guard = fixture.client.lock("a").await?;
@@ -27,6 +29,7 @@ async fn closed_stderr_preserves_the_exit_code() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn full_disk_is_an_error() -> Result {
     let fixture = Fixture::new().await?;
     let full = File::options().write(true).open("/dev/full")?;

@@ -6,6 +6,7 @@ use crate::harness::Fixture;
 use crate::harness::terminal::Terminal;
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn requires_a_held_lock_and_confirmation() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
@@ -19,6 +20,7 @@ async fn requires_a_held_lock_and_confirmation() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn terminates_the_holders_command() -> Result {
     let fixture = Fixture::new().await?;
     let holder = fixture.start("run a -- echo ready; sleep 1000").await?;
@@ -33,6 +35,7 @@ async fn terminates_the_holders_command() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn spares_a_holder_that_acquired_during_the_prompt() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("b").await?;

@@ -13,6 +13,7 @@ use crate::harness::{Fixture, LEASE, Outcome, PROGRAM, Running, closed_port};
 use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn passes_through_stdio_and_exit_code() -> Result {
     let fixture = Fixture::new().await?;
     let mut child = fixture
@@ -34,6 +35,7 @@ async fn passes_through_stdio_and_exit_code() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn forwards_signals() -> Result {
     let fixture = Fixture::new().await?;
     for (signal, code) in [("TERM", 143), ("INT", 130), ("HUP", 129)] {
@@ -54,6 +56,7 @@ async fn forwards_signals() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn runs_when_all_forwarded_signals_are_ignored() -> Result {
     let fixture = Fixture::new().await?;
     let child = Command::new("env")
@@ -66,6 +69,7 @@ async fn runs_when_all_forwarded_signals_are_ignored() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn each_failure_has_its_exit_code_and_message() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
@@ -97,6 +101,7 @@ async fn each_failure_has_its_exit_code_and_message() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reports_an_unavailable_backend() -> Result {
     let fixture = Fixture::new().await?;
     let socket = closed_port()?;
@@ -109,6 +114,7 @@ async fn reports_an_unavailable_backend() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reports_a_slow_release() -> Result {
     let fixture = Fixture::new().await?;
     let mut command = fixture.command("run a -- echo ready; cat");
@@ -129,6 +135,7 @@ async fn reports_a_slow_release() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn holds_every_name_and_nested_run_reenters() -> Result {
     let fixture = Fixture::new().await?;
     let args = format!("run b a -- '{PROGRAM}' run b -- '{PROGRAM}' ls --json");
@@ -146,6 +153,7 @@ async fn holds_every_name_and_nested_run_reenters() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn keeps_the_lock_only_after_success() -> Result {
     let fixture = Fixture::new().await?;
     for (args, code) in [
@@ -164,6 +172,7 @@ async fn keeps_the_lock_only_after_success() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn supports_any_read_and_semaphore_locks() -> Result {
     let fixture = Fixture::new().await?;
     let _one = fixture.client.lock("one").await?;
@@ -196,6 +205,7 @@ fn any_running(pids: &str) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn watchdog_kills_the_process_tree_if_run_is_killed_or_stopped() -> Result {
     for signal in ["KILL", "STOP"] {
         let fixture = Fixture::new().await?;
@@ -213,6 +223,7 @@ async fn watchdog_kills_the_process_tree_if_run_is_killed_or_stopped() -> Result
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn kills_the_process_tree_before_an_unrenewed_lease_expires() -> Result {
     let fixture = Fixture::new().await?;
     let run = fixture.start(STUBBORN_TREE).await?;
@@ -228,6 +239,7 @@ async fn kills_the_process_tree_before_an_unrenewed_lease_expires() -> Result {
 const FIRST_IN_QUEUE: &str = r#"0 ahead in the queue for "a""#;
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn ctrl_c_while_waiting_leaves_the_queue() -> Result {
     let fixture = Fixture::new().await?;
     let _guard = fixture.client.lock("a").await?;
@@ -241,6 +253,7 @@ async fn ctrl_c_while_waiting_leaves_the_queue() -> Result {
 
 /// The terminal signals the whole process group, so forwarding would deliver SIGINT twice.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn ctrl_c_reaches_the_command_once() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
@@ -261,6 +274,7 @@ async fn ctrl_c_reaches_the_command_once() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn ctrl_c_releases_the_lock() -> Result {
     let fixture = Fixture::new().await?;
     for _ in 0..10 {
@@ -280,6 +294,7 @@ async fn ctrl_c_releases_the_lock() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn ctrl_c_during_startup_is_not_lost() -> Result {
     let fixture = Fixture::new().await?;
     for _ in 0..20 {
@@ -302,6 +317,7 @@ async fn ctrl_c_during_startup_is_not_lost() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn loss_ends_the_grace_period() -> Result {
     let fixture = Fixture::new().await?;
     let script = "trap 'echo terminating' TERM; echo started; while :; do sleep 0.1; done";

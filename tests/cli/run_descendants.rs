@@ -11,6 +11,7 @@ use crate::harness::{Fixture, Outcome, PROGRAM, Running};
 use crate::support::time::with_timeout;
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn siblings_exclude_each_other_on_names_that_no_ancestor_holds() -> Result {
     let fixture = Fixture::new().await?;
     for names in ["db", "deploy db"] {
@@ -29,6 +30,7 @@ async fn siblings_exclude_each_other_on_names_that_no_ancestor_holds() -> Result
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reenters_the_names_of_every_ancestor() -> Result {
     let fixture = Fixture::new().await?;
     let owner = Owner::new();
@@ -47,6 +49,7 @@ async fn reenters_the_names_of_every_ancestor() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn signal_reaches_the_tree_and_the_lock_outlasts_it() -> Result {
     let fixture = Fixture::new().await?;
     // The step has no environment, loses its parent, and cleans up until stdin is closed.
@@ -71,6 +74,7 @@ async fn signal_reaches_the_tree_and_the_lock_outlasts_it() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn nested_multi_lock_keeps_the_token_of_a_reentered_name() -> Result {
     let fixture = Fixture::new().await?;
     // As on a cluster node whose clock is ahead.

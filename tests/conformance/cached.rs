@@ -1,5 +1,6 @@
 //! `Cached`: values that stay in memory until a writer acquires the lock.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 
@@ -8,6 +9,7 @@ use lockwright::{Client, LockError, Owner};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{Backend, random_duration, with_timeout};
+use crate::support::progress::while_rising;
 use crate::{MILLI, Result, SECOND};
 
 /// Each read must return a value at least as new as the last write completed before it began.
@@ -83,7 +85,8 @@ pub async fn changed_misses_no_write(backend: &Backend) -> Result {
             parts.changed(&remaining).await;
         }
     };
-    with_timeout(async { tokio::try_join!(all_done, try_join_all(workers)) }).await?;
+    let work = async { tokio::try_join!(all_done, try_join_all(workers)) };
+    while_rising(|| Reverse(unfinished.load(SeqCst)), work).await?;
     Ok(())
 }
 

@@ -13,6 +13,7 @@ use crate::support::cluster::Cluster;
 use crate::support::sentinel::Group;
 use crate::support::server::Server;
 use crate::support::service::Service;
+use crate::support::time::TEST_TIMEOUT;
 use crate::{MILLI, Result, SECOND};
 
 /// An isolated backend for one case: a dedicated server, or a namespace on a shared one.
@@ -119,7 +120,7 @@ impl Backend {
     }
 }
 
-/// Panics if `work` hangs. The limit allows for a whole workload on a busy machine.
+/// Panics if a single step hangs. For a workload, use [`crate::support::progress`].
 pub async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     timeout(60 * SECOND, work).await.expect("timed out")
 }
@@ -173,7 +174,7 @@ pub fn exclusive_lock(client: &Client, name: &str, readers: bool) -> Lock {
 
 /// Waits until no lock has a holder or a waiter.
 pub async fn wait_until_no_locks(client: &Client) -> Result {
-    let deadline = Instant::now() + 10 * SECOND;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let locks = client.inspect("*").await?;
         if locks.is_empty() {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::harness::{
     Backend, exclusive_lock, random_duration, wait_for_waiters, wait_until_no_locks, with_timeout,
 };
+use crate::support::progress::while_rising;
 use crate::{MILLI, Result, SECOND};
 
 pub async fn held_lock_excludes_other_acquires(backend: &Backend) -> Result {
@@ -87,7 +88,7 @@ pub async fn critical_sections_never_overlap(backend: &Backend) -> Result {
             anyhow::Ok(())
         })
     });
-    for task in with_timeout(try_join_all(tasks)).await? {
+    for task in while_rising(|| last_token.load(SeqCst), try_join_all(tasks)).await? {
         task?;
     }
     wait_until_no_locks(&clients[0]).await

@@ -4,7 +4,8 @@
 //! the public API. Start at [`matrix`], which lists the cases and backends and generates a test for
 //! each pair. No pair is skipped: a backend that lacks a feature must refuse it with an error.
 //!
-//! Filter by backend or primitive: `cargo test --test conformance memory::rw_lock`.
+//! Filter by backend or primitive: `cargo test --test conformance memory::rw_lock`. The
+//! backends that need a server also need `-- --include-ignored`.
 
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ mod lock;
 mod multi_lock;
 mod nested_guards;
 mod permits;
+mod progress;
 mod reentrancy;
 mod runtime;
 mod rw_lock;

@@ -7,8 +7,9 @@ use crate::runner::{Setup, backend, case_tests};
 use crate::support::service::Service;
 
 macro_rules! all_cases {
-    () => {
+    ($attribute:meta) => {
         case_tests! {
+            #[$attribute]
             lock: [
                 held_lock_excludes_other_acquires,
                 local_handoff_respects_lock_kind,
@@ -128,19 +129,43 @@ macro_rules! all_cases {
     };
 }
 
-backend!(memory, Setup::Memory);
-backend!(redis, Setup::Redis);
-backend!(sentinel, Setup::Sentinel);
-backend!(cluster, Setup::Cluster);
+backend!(
+    #[cfg(test)]
+    memory,
+    Setup::Memory
+);
+backend!(
+    #[ignore = "needs Redis"]
+    redis,
+    Setup::Redis
+);
+backend!(
+    #[ignore = "needs Redis"]
+    sentinel,
+    Setup::Sentinel
+);
+backend!(
+    #[ignore = "needs Redis"]
+    cluster,
+    Setup::Cluster
+);
 
 #[cfg(feature = "postgres")]
-backend!(postgres, Setup::Shared(Service::postgres));
+backend!(
+    #[ignore = "needs PostgreSQL"]
+    postgres,
+    Setup::Shared(Service::postgres)
+);
 
 #[cfg(feature = "mysql")]
-backend!(mysql, Setup::Shared(Service::mysql));
+backend!(
+    #[ignore = "needs MariaDB"]
+    mysql,
+    Setup::Shared(Service::mysql)
+);
 
 #[cfg(feature = "etcd")]
-backend!(etcd, Setup::Shared(Service::etcd), unsupported: [
+backend!(#[ignore = "needs etcd"] etcd, Setup::Shared(Service::etcd), unsupported: [
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
     fenced::deleted_value_still_rejects_stale_tokens,
@@ -155,7 +180,7 @@ backend!(etcd, Setup::Shared(Service::etcd), unsupported: [
 ]);
 
 #[cfg(feature = "driver")]
-backend!(redisson, Setup::Shared(Service::redisson), unsupported: [
+backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), unsupported: [
     admin::inspect_lists_holders_and_waiters,
     cached::changed_compares_with_the_given_value,
     cached::changed_misses_no_write,
@@ -184,7 +209,7 @@ backend!(redisson, Setup::Shared(Service::redisson), unsupported: [
 ]);
 
 #[cfg(feature = "zookeeper")]
-backend!(zookeeper, Setup::Shared(Service::zookeeper), unsupported: [
+backend!(#[ignore = "needs ZooKeeper"] zookeeper, Setup::Shared(Service::zookeeper), unsupported: [
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
     fenced::deleted_value_still_rejects_stale_tokens,
@@ -204,6 +229,7 @@ backend!(zookeeper, Setup::Shared(Service::zookeeper), unsupported: [
 /// A Redlock server votes only after one lease of uptime, so this runs the cases that do not assume
 /// the default lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn redlock() -> crate::Result {
     use crate::harness::{Backend, Deployment};
     use crate::support::server::Server;

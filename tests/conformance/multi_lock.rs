@@ -11,9 +11,12 @@ use tokio::time::sleep;
 use crate::harness::{
     Backend, random_duration, wait_for_waiters, wait_until_no_locks, with_timeout,
 };
+use crate::support::progress::Progress;
+use crate::support::progress::try_join_steadily;
 use crate::{MILLI, Result};
 
 pub async fn lock_all_never_deadlocks(backend: &Backend) -> Result {
+    let progress = &Progress::default();
     let clients: [Client; 2] = backend.clients().await;
     let held_names = Mutex::new(HashSet::new());
     let held_names = &held_names;
@@ -38,11 +41,12 @@ pub async fn lock_all_never_deadlocks(backend: &Backend) -> Result {
                         .all(|name| held_names.lock().unwrap().remove(name))
                 );
                 guard.unlock().await?;
+                progress.advance();
             }
             anyhow::Ok(())
         }
     });
-    with_timeout(try_join_all(tasks)).await?;
+    progress.watch(try_join_all(tasks)).await?;
     wait_until_no_locks(&clients[0]).await
 }
 
@@ -115,7 +119,7 @@ pub async fn tokens_increase_across_lock_all(backend: &Backend) -> Result {
         guard.unlock().await?;
         anyhow::Ok(())
     });
-    with_timeout(try_join_all(tasks)).await?;
+    try_join_steadily(tasks).await?;
     let tokens = tokens.into_inner()?;
     assert!(tokens.is_sorted(), "{tokens:?}");
 
@@ -135,7 +139,7 @@ pub async fn tokens_increase_across_lock_all(backend: &Backend) -> Result {
             Duration::ZERO
         },
     );
-    let tokens = try_join_all((0..100).map(async |_| {
+    let tokens = try_join_steadily((0..100).map(async |_| {
         let guard = lock.lock().await?;
         let token = guard.token();
         guard
@@ -144,7 +148,7 @@ pub async fn tokens_increase_across_lock_all(backend: &Backend) -> Result {
             .map(|()| token)
             .map_err(anyhow::Error::from)
     }));
-    let mut last = with_timeout(tokens).await?.into_iter().max();
+    let mut last = tokens.await?.into_iter().max();
     if backend.lock_kinds_conflict() {
         last = last.max(Some(client.rw_lock("c").read().await?.token()));
     }

@@ -7,6 +7,7 @@ use lockwright::{Held, Lock, LockError, Owner};
 use tokio::time::sleep;
 
 use crate::harness::{Backend, wait_for_waiters, wait_until_no_locks, with_timeout};
+use crate::support::progress::while_rising;
 use crate::{MILLI, Result};
 
 pub async fn only_the_owner_can_reenter(backend: &Backend) -> Result {
@@ -126,13 +127,17 @@ pub async fn owners_do_not_crowd_out_other_tasks(backend: &Backend) -> Result {
         }
         anyhow::Ok(())
     };
-    with_timeout(try_join_all((0..16).map(async |n| {
-        if n % 2 == 0 {
-            work(&plain_turns).await
-        } else {
-            Owner::new().scope(work(&owner_turns)).await
-        }
-    })))
+    let turns = || plain_turns.get() + owner_turns.get();
+    while_rising(
+        turns,
+        try_join_all((0..16).map(async |n| {
+            if n % 2 == 0 {
+                work(&plain_turns).await
+            } else {
+                Owner::new().scope(work(&owner_turns)).await
+            }
+        })),
+    )
     .await?;
     assert!(
         plain_turns.get() * 2 > owner_turns.get(),

@@ -85,9 +85,9 @@ fn assert_refused(outcome: Result) {
     assert!(is_refused, "expected a refusal, got {error:?}");
 }
 
-/// Declares a module that runs every case on one backend.
+/// Declares a module that runs every case on one backend. `$attribute` applies to each test.
 macro_rules! backend {
-    ($name:ident, $setup:expr $(, unsupported: [$($module:ident::$case:ident),* $(,)?])?) => {
+    (#[$attribute:meta] $name:ident, $setup:expr $(, unsupported: [$($module:ident::$case:ident),* $(,)?])?) => {
         mod $name {
             use super::*;
             use crate::runner::Runner;
@@ -98,16 +98,17 @@ macro_rules! backend {
                 Runner::new($setup, &[$($(stringify!($case)),*)?])
             };
 
-            all_cases!();
+            all_cases!($attribute);
         }
     };
 }
 
 /// Declares a test for each case, using the enclosing backend's `RUNNER`.
 macro_rules! case_tests {
-    ($($module:ident: [$($case:ident,)*],)*) => {
+    (#[$attribute:meta] $($module:ident: [$($case:ident,)*],)*) => {
         $(mod $module {
             $(#[test]
+            #[$attribute]
             fn $case() -> crate::Result {
                 super::RUNNER.run(stringify!($case), crate::$module::$case)
             })*

@@ -16,95 +16,112 @@ use crate::support::server::Server;
 use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
-/// Uses an executor that provides no timers.
 #[test]
 fn futures_run_on_any_executor() -> Result {
+    use_from_another_executor(Backend::memory())
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn futures_run_on_any_executor_on_redis() -> Result {
+    use_from_another_executor(Backend::redis())
+}
+
+/// Uses an executor that provides no timers.
+fn use_from_another_executor(backend: Backend) -> Result {
     use futures_executor::block_on;
     assert!(matches!(
         block_on(Client::connect("memory://").into_future()),
         Err(ConnectError::Invalid(_))
     ));
-    for backend in [Backend::memory(), Backend::redis()] {
-        let [one, other] = lockwright::block_on(backend.clients());
-        let guard = block_on(one.lock("a").lock())?;
-        assert!(block_on(other.lock("a").try_lock_for(10 * MILLI))?.is_none());
-        let lost = guard.lost();
-        block_on(other.force_release(&block_on(other.inspect("a"))?[0]))?;
-        block_on(lost);
-        let (cached, kept) = (
-            one.rw_lock("b").cached(),
-            block_on(one.lock_all(["c", "d"]).lock())?,
-        );
-        let value = block_on(cached.get(async { Ok::<_, LockError>(7) }))?;
-        drop(block_on(other.lock("b").lock())?);
-        block_on(cached.changed(&value));
-        block_on(kept.keep_for(MILLI))?;
-        block_on(block_on(other.lock("c").lock())?.run(async {}))?;
-        block_on(one.close());
-    }
+    let [one, other] = lockwright::block_on(backend.clients());
+    let guard = block_on(one.lock("a").lock())?;
+    assert!(block_on(other.lock("a").try_lock_for(10 * MILLI))?.is_none());
+    let lost = guard.lost();
+    block_on(other.force_release(&block_on(other.inspect("a"))?[0]))?;
+    block_on(lost);
+    let (cached, kept) = (
+        one.rw_lock("b").cached(),
+        block_on(one.lock_all(["c", "d"]).lock())?,
+    );
+    let value = block_on(cached.get(async { Ok::<_, LockError>(7) }))?;
+    drop(block_on(other.lock("b").lock())?);
+    block_on(cached.changed(&value));
+    block_on(kept.keep_for(MILLI))?;
+    block_on(block_on(other.lock("c").lock())?.run(async {}))?;
+    block_on(one.close());
     Ok(())
+}
+
+#[test]
+fn client_closes_with_its_runtime() -> Result {
+    use_after_runtime_shutdown(Backend::memory())
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn client_closes_with_its_runtime_on_redis() -> Result {
+    use_after_runtime_shutdown(Backend::redis())
 }
 
 /// This happens when tests with separate runtimes share a client through a `static`.
-#[test]
-fn client_closes_with_its_runtime() -> Result {
-    for backend in [Backend::memory(), Backend::redis()] {
-        let runtime = || {
-            tokio::runtime::Builder::new_multi_thread()
-                .worker_threads(1)
-                .enable_all()
-                .build()
-        };
-        let first = runtime()?;
-        let (client, other) =
-            first.block_on(async { (backend.client().await, backend.client().await) });
-        let guard = first.block_on(client.lock("a").lock())?;
-        let (lost, waiter, dropped) = (
-            guard.lost(),
-            other.lock("a").lock(),
-            first.block_on(client.lock("c").lock())?,
-        );
-        let thread_waiter = other.lock("a").lock();
-        let thread_waiter = std::thread::spawn(|| futures_executor::block_on(thread_waiter));
-        while first.block_on(client.inspect("a"))?[0].waiters.is_empty() {}
-        drop(first);
-        assert_eq!(
-            thread_waiter
-                .join()
-                .expect("the thread should not panic")
-                .err(),
-            Some(LockError::Closed)
-        );
-        let started = std::time::Instant::now();
-        let second = runtime()?;
-        second.block_on(lost);
-        assert_eq!(second.block_on(waiter).err(), Some(LockError::Closed));
-        drop(dropped);
-        for lock in [
-            client.lock("b"),
-            client.fair_lock("b"),
-            client.rw_lock("b").read(),
-        ] {
-            assert_eq!(second.block_on(lock.lock()).err(), Some(LockError::Closed));
-        }
-        assert_eq!(
-            second.block_on(client.inspect("*")).err(),
-            Some(LockError::Closed)
-        );
-        assert_eq!(
-            second.block_on(client.fenced("a").get()).err(),
-            Some(LockError::Closed)
-        );
-        second.block_on(client.close());
-        assert_eq!(second.block_on(guard.unlock()), Err(Lost));
-        assert!(started.elapsed() < SECOND, "{:?}", started.elapsed());
-        drop(second);
-        drop(client);
+fn use_after_runtime_shutdown(backend: Backend) -> Result {
+    let runtime = || {
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+    };
+    let first = runtime()?;
+    let (client, other) =
+        first.block_on(async { (backend.client().await, backend.client().await) });
+    let guard = first.block_on(client.lock("a").lock())?;
+    let (lost, waiter, dropped) = (
+        guard.lost(),
+        other.lock("a").lock(),
+        first.block_on(client.lock("c").lock())?,
+    );
+    let thread_waiter = other.lock("a").lock();
+    let thread_waiter = std::thread::spawn(|| futures_executor::block_on(thread_waiter));
+    while first.block_on(client.inspect("a"))?[0].waiters.is_empty() {}
+    drop(first);
+    assert_eq!(
+        thread_waiter
+            .join()
+            .expect("the thread should not panic")
+            .err(),
+        Some(LockError::Closed)
+    );
+    let started = std::time::Instant::now();
+    let second = runtime()?;
+    second.block_on(lost);
+    assert_eq!(second.block_on(waiter).err(), Some(LockError::Closed));
+    drop(dropped);
+    for lock in [
+        client.lock("b"),
+        client.fair_lock("b"),
+        client.rw_lock("b").read(),
+    ] {
+        assert_eq!(second.block_on(lock.lock()).err(), Some(LockError::Closed));
     }
+    assert_eq!(
+        second.block_on(client.inspect("*")).err(),
+        Some(LockError::Closed)
+    );
+    assert_eq!(
+        second.block_on(client.fenced("a").get()).err(),
+        Some(LockError::Closed)
+    );
+    second.block_on(client.close());
+    assert_eq!(second.block_on(guard.unlock()), Err(Lost));
+    assert!(started.elapsed() < SECOND, "{:?}", started.elapsed());
+    drop(second);
+    drop(client);
     Ok(())
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn guard_can_be_dropped_outside_a_runtime() -> Result {
     let backend = Backend::redis();
     let client = lockwright::block_on(backend.client());
@@ -198,6 +215,7 @@ fn handles_and_futures_are_send() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs Redis"]
 async fn real_server_refuses_paused_time() {
     let server = Server::start();
     let refusal = Client::connect(server.url())

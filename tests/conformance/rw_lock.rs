@@ -9,6 +9,8 @@ use lockwright::Client;
 use tokio::time::sleep;
 
 use crate::harness::{Backend, random_duration, wait_until_no_locks, with_timeout};
+use crate::support::progress::Progress;
+use crate::support::progress::try_join_steadily;
 use crate::{MILLI, Result};
 
 pub async fn allows_many_readers_or_one_writer(backend: &Backend) -> Result {
@@ -16,6 +18,7 @@ pub async fn allows_many_readers_or_one_writer(backend: &Backend) -> Result {
     let (readers, writers, last_write_token) =
         (AtomicU32::new(0), AtomicU32::new(0), AtomicI64::new(0));
     let (readers, writers, last_write_token) = (&readers, &writers, &last_write_token);
+    let progress = &Progress::default();
     let tasks = (0..60).map(|n| {
         let rw = clients[n % 3].rw_lock("a");
         async move {
@@ -42,11 +45,12 @@ pub async fn allows_many_readers_or_one_writer(backend: &Backend) -> Result {
                     readers.fetch_sub(1, SeqCst);
                     guard.unlock().await?;
                 }
+                progress.advance();
             }
             anyhow::Ok(())
         }
     });
-    with_timeout(try_join_all(tasks)).await?;
+    progress.watch(try_join_all(tasks)).await?;
     wait_until_no_locks(&clients[0]).await
 }
 
@@ -94,12 +98,12 @@ pub async fn readers_are_batched_between_writers(backend: &Backend) -> Result {
     });
     let writers: Vec<_> = writers.collect();
     let read = one.rw_lock("a").read();
-    let rounds = with_timeout(try_join_all((0..40).map(|_| async {
+    let rounds = try_join_steadily((0..40).map(|_| async {
         let guard = read.lock().await?;
         let round = writes.load(SeqCst); // constant while any reader holds the lock
         guard.run(sleep(MILLI)).await?;
         anyhow::Ok(round)
-    })))
+    }))
     .await?;
     stop.store(1, SeqCst);
     for writer in writers {

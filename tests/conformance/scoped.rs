@@ -4,13 +4,14 @@ use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::BoxFuture;
 use lockwright::{Lock, LockError, LossReason, WithError, block_on};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::harness::{Backend, wait_for_waiters, wait_until_no_locks, with_timeout};
+use crate::support::progress::try_join_steadily;
 use crate::{HOUR, MILLI, Result};
 
 /// Returns the token of each level, alternating between `with` and `Guard::run`.
@@ -69,7 +70,10 @@ pub async fn siblings_exclude_each_other(backend: &Backend) -> Result {
             }
             anyhow::Ok(())
         });
-        with_timeout(client.lock("outer").with(|_| try_join_all(siblings))).await??;
+        client
+            .lock("outer")
+            .with(|_| try_join_steadily(siblings))
+            .await??;
         assert_eq!(count.load(SeqCst), 50);
     }
     Ok(())

@@ -6,15 +6,15 @@ use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
 use tokio::time::sleep;
 
-use crate::harness::{
-    Backend, random_duration, wait_for_waiters, wait_until_no_locks, with_timeout,
-};
+use crate::harness::{Backend, random_duration, wait_for_waiters, wait_until_no_locks};
+use crate::support::progress::Progress;
 use crate::{MILLI, Result};
 
 pub async fn limits_concurrent_holders(backend: &Backend) -> Result {
     let clients: [Client; 2] = backend.clients().await;
     let (active, peak) = (AtomicI64::new(0), AtomicI64::new(0));
     let (active, peak) = (&active, &peak);
+    let progress = &Progress::default();
     let tasks = (0..20).map(|n| {
         let permits = clients[n % 2].semaphore("a", 3);
         async move {
@@ -24,11 +24,12 @@ pub async fn limits_concurrent_holders(backend: &Backend) -> Result {
                 sleep(random_duration(2 * MILLI)).await;
                 active.fetch_sub(1, SeqCst);
                 permit.unlock().await?;
+                progress.advance();
             }
             anyhow::Ok(())
         }
     });
-    with_timeout(try_join_all(tasks)).await?;
+    progress.watch(try_join_all(tasks)).await?;
     assert_eq!(peak.load(SeqCst), 3);
     wait_until_no_locks(&clients[0]).await
 }
@@ -47,16 +48,20 @@ pub async fn weighted_acquire_is_not_starved(backend: &Backend) -> Result {
         }
         anyhow::Ok(())
     });
+    let progress = Progress::default();
     let large = async {
         for _ in 0..20 {
             let all = clients[0].semaphore("a", 4).weight(4).await?;
             assert!(clients[1].semaphore("a", 4).try_lock().await?.is_none());
             all.unlock().await?;
+            progress.advance();
         }
         stop.store(1, SeqCst);
         anyhow::Ok(())
     };
-    with_timeout(async { tokio::try_join!(try_join_all(small), large) }).await?;
+    progress
+        .watch(async { tokio::try_join!(try_join_all(small), large) })
+        .await?;
     wait_until_no_locks(&clients[0]).await
 }
 

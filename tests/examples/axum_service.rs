@@ -60,6 +60,7 @@ async fn wait_for_waiters(client: &Client, count: usize) -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn two_instances_lose_no_update_and_serve_no_stale_price() -> Result {
     let server = Server::start();
     let first = Instance::start(&server).await?;
@@ -80,6 +81,7 @@ async fn two_instances_lose_no_update_and_serve_no_stale_price() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn shutdown_drains_queued_requests_in_order_and_releases_all_locks() -> Result {
     let server = Server::start();
     let mut stopping = Instance::start(&server).await?;
@@ -112,6 +114,7 @@ async fn shutdown_drains_queued_requests_in_order_and_releases_all_locks() -> Re
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn health_check_follows_the_backend() -> Result {
     let server = Server::start();
     let instance = Instance::start(&server).await?;

@@ -40,117 +40,141 @@ fn start(name: &str, arguments: &[&str]) -> Child {
         .unwrap_or_else(|error| panic!("cargo build --examples: {error}"))
 }
 
-/// Runs an example in memory and on Redis concurrently, and returns both outputs.
-fn outputs(name: &str, arguments: &[&str]) -> [String; 2] {
-    let server = Server::start();
-    let url = server.url();
-    let on_server = [&["--url", &url], arguments].concat();
-    let outputs = [start(name, arguments), start(name, &on_server)].map(|example| {
-        let output = example.wait_with_output().expect("wait for the example");
-        assert!(
-            output.status.success(),
-            "{name}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        String::from_utf8(output.stdout).expect("UTF-8 output")
-    });
+#[derive(Clone, Copy)]
+enum Backend {
+    Memory,
+    Redis,
+}
+
+/// Declares the tests `<check>::memory` and `<check>::redis` for a `fn(Backend)`.
+macro_rules! on_both_backends {
+    ($check:ident) => {
+        mod $check {
+            #[test]
+            fn memory() {
+                super::$check(super::Backend::Memory);
+            }
+
+            #[test]
+            #[ignore = "needs Redis"]
+            fn redis() {
+                super::$check(super::Backend::Redis);
+            }
+        }
+    };
+}
+
+/// Runs an example and returns its output.
+fn output(backend: Backend, name: &str, arguments: &[&str]) -> String {
+    let server = matches!(backend, Backend::Redis).then(Server::start);
+    let url = server.as_ref().map(Server::url);
+    let url_option = url.iter().flat_map(|url| ["--url", url]);
+    let arguments: Vec<_> = url_option.chain(arguments.iter().copied()).collect();
+    let output = start(name, &arguments)
+        .wait_with_output()
+        .expect("wait for the example");
     assert!(
-        server.script_calls() > 1,
+        output.status.success(),
+        "{name}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    assert!(
+        server.is_none_or(|server| server.script_calls() > 1),
         "{name} did not use the Redis server"
     );
-    outputs
+    String::from_utf8(output.stdout).expect("UTF-8 output")
 }
 
-/// Asserts that both outputs contain `fragments` in order.
+/// Asserts that the output contains `fragments` in order.
 #[track_caller]
-fn assert_prints(name: &str, fragments: &[&str]) {
-    for text in outputs(name, &[]) {
-        fragments.iter().fold(&*text, |rest, fragment| {
-            let after = rest.split_once(fragment).map(|(_, after)| after);
-            after.unwrap_or_else(|| panic!("{fragment:?} is missing or out of order:\n{text}"))
-        });
-    }
+fn assert_prints(backend: Backend, name: &str, fragments: &[&str]) {
+    let text = output(backend, name, &[]);
+    fragments.iter().fold(&*text, |rest, fragment| {
+        let after = rest.split_once(fragment).map(|(_, after)| after);
+        after.unwrap_or_else(|| panic!("{fragment:?} is missing or out of order:\n{text}"))
+    });
 }
 
-#[test]
-fn flash_sale_oversells_only_without_the_lock() {
-    for text in outputs("flash_sale", &["--stock", "200", "--json"]) {
-        let numbers = text
-            .split([':', ',', '}'])
-            .filter_map(|part| part.parse::<u64>().ok());
-        let [
-            sold,
-            oversold,
-            sold_with_lock,
-            oversold_with_lock,
-            rate,
-            p50,
-            p99,
-        ] = numbers.collect::<Vec<_>>()[..]
-        else {
-            panic!("{text}")
-        };
-        let speed =
-            format!(r#""sections_per_s":{rate},"handover_p50_us":{p50},"handover_p99_us":{p99}"#);
-        let without = format!(r#"{{"sold":{sold},"oversold":{oversold}}}"#);
-        let with =
-            format!(r#"{{"sold":{sold_with_lock},"oversold":{oversold_with_lock},{speed}}}"#);
-        assert_eq!(
-            text,
-            format!("{{\"without_lock\":{without},\"with_lock\":{with}}}\n")
-        );
-        assert!(
-            oversold > 0 && sold == 200 + oversold && rate > 0 && p50 <= p99,
-            "{text}"
-        );
-        assert_eq!((sold_with_lock, oversold_with_lock), (200, 0));
-    }
+on_both_backends!(flash_sale_oversells_only_without_the_lock);
+fn flash_sale_oversells_only_without_the_lock(backend: Backend) {
+    let text = output(backend, "flash_sale", &["--stock", "200", "--json"]);
+    let numbers = text
+        .split([':', ',', '}'])
+        .filter_map(|part| part.parse::<u64>().ok());
+    let [
+        sold,
+        oversold,
+        sold_with_lock,
+        oversold_with_lock,
+        rate,
+        p50,
+        p99,
+    ] = numbers.collect::<Vec<_>>()[..]
+    else {
+        panic!("{text}")
+    };
+    let speed =
+        format!(r#""sections_per_s":{rate},"handover_p50_us":{p50},"handover_p99_us":{p99}"#);
+    let without = format!(r#"{{"sold":{sold},"oversold":{oversold}}}"#);
+    let with = format!(r#"{{"sold":{sold_with_lock},"oversold":{oversold_with_lock},{speed}}}"#);
+    assert_eq!(
+        text,
+        format!("{{\"without_lock\":{without},\"with_lock\":{with}}}\n")
+    );
+    assert!(
+        oversold > 0 && sold == 200 + oversold && rate > 0 && p50 <= p99,
+        "{text}"
+    );
+    assert_eq!((sold_with_lock, oversold_with_lock), (200, 0));
 }
 
-#[test]
-fn flash_sale_with_fencing_tolerates_a_paused_worker() {
-    for text in outputs(
+on_both_backends!(flash_sale_with_fencing_tolerates_a_paused_worker);
+fn flash_sale_with_fencing_tolerates_a_paused_worker(backend: Backend) {
+    let text = output(
+        backend,
         "flash_sale",
         &["--workers", "2", "--stock", "20", "--fencing"],
-    ) {
-        let oversold = text
-            .lines()
-            .skip(2)
-            .map(|line| !line.ends_with(" 0 too many"));
-        assert_eq!(
-            oversold.collect::<Vec<_>>(),
-            [true, false, true, false],
-            "{text}"
-        );
-    }
+    );
+    let oversold = text
+        .lines()
+        .skip(2)
+        .map(|line| !line.ends_with(" 0 too many"));
+    assert_eq!(
+        oversold.collect::<Vec<_>>(),
+        [true, false, true, false],
+        "{text}"
+    );
 }
 
-#[test]
-fn fencing_rejects_a_stale_write() {
+on_both_backends!(fencing_rejects_a_stale_write);
+fn fencing_rejects_a_stale_write(backend: Backend) {
     assert_prints(
+        backend,
         "fencing",
         &["A acquired", "B acquired", "was rejected", "written by B"],
     );
 }
 
-#[test]
-fn lost_lock_notifies_a_paused_holder() {
+on_both_backends!(lost_lock_notifies_a_paused_holder);
+fn lost_lock_notifies_a_paused_holder(backend: Backend) {
     assert_prints(
+        backend,
         "lost_lock",
         &["A acquired", "B acquired", "A resumed", "was lost"],
     );
 }
 
-#[test]
-fn recursive_reenters_the_lock() {
+on_both_backends!(recursive_reenters_the_lock);
+fn recursive_reenters_the_lock(backend: Backend) {
     assert_prints(
+        backend,
         "recursive",
         &["total balance: 10", "the audit service re-entered"],
     );
 }
 
-#[test]
-fn job_runner_runs_jobs_in_order() {
+on_both_backends!(job_runner_runs_jobs_in_order);
+fn job_runner_runs_jobs_in_order(backend: Backend) {
     let jobs = [
         "invoices",
         "reminders",
@@ -160,6 +184,7 @@ fn job_runner_runs_jobs_in_order() {
         "letters",
     ];
     assert_prints(
+        backend,
         "job_runner",
         &jobs
             .map(|job| format!("finished {job}"))
@@ -168,67 +193,67 @@ fn job_runner_runs_jobs_in_order() {
     );
 }
 
-#[test]
-fn read_cache_reloads_only_the_written_key() {
-    for text in outputs("read_cache", &[]) {
-        assert_eq!(
-            text.lines().collect::<Vec<_>>(),
-            [
-                "cache miss: sneakers",
-                "sneakers cost 100",
-                "sneakers cost 100",
-                "cache miss: boots",
-                "boots cost 150",
-                "cache miss: sneakers",
-                "sneakers cost 80",
-                "sneakers cost 80",
-                "boots cost 150"
-            ]
-        );
-    }
+on_both_backends!(read_cache_reloads_only_the_written_key);
+fn read_cache_reloads_only_the_written_key(backend: Backend) {
+    let text = output(backend, "read_cache", &[]);
+    assert_eq!(
+        text.lines().collect::<Vec<_>>(),
+        [
+            "cache miss: sneakers",
+            "sneakers cost 100",
+            "sneakers cost 100",
+            "cache miss: boots",
+            "boots cost 150",
+            "cache miss: sneakers",
+            "sneakers cost 80",
+            "sneakers cost 80",
+            "boots cost 150"
+        ]
+    );
 }
 
-#[test]
-fn transfer_preserves_the_total_balance() {
-    assert_prints("transfer", &["anna has 900, bert has 1100"]);
+on_both_backends!(transfer_preserves_the_total_balance);
+fn transfer_preserves_the_total_balance(backend: Backend) {
+    assert_prints(backend, "transfer", &["anna has 900, bert has 1100"]);
 }
 
-#[test]
-fn shelves_sells_from_all_shards() {
-    assert_prints("shelves", &["64 pairs sold from 16 shelves"]);
+on_both_backends!(shelves_sells_from_all_shards);
+fn shelves_sells_from_all_shards(backend: Backend) {
+    assert_prints(backend, "shelves", &["64 pairs sold from 16 shelves"]);
 }
 
-#[test]
-fn latch_waits_for_all_parts() {
+on_both_backends!(latch_waits_for_all_parts);
+fn latch_waits_for_all_parts(backend: Backend) {
     assert_prints(
+        backend,
         "latch",
         &["part 1 is done", "part 5 is done", "the import is complete"],
     );
 }
 
-#[test]
-fn barrier_synchronizes_rounds() {
-    for text in outputs("barrier", &[]) {
-        let rounds: Vec<_> = text
-            .lines()
-            .map(|line| line.rsplit(' ').next().expect("a round"))
-            .collect();
-        assert_eq!(
-            rounds,
-            ["1", "1", "1", "2", "2", "2", "3", "3", "3"],
-            "{text}"
-        );
-    }
+on_both_backends!(barrier_synchronizes_rounds);
+fn barrier_synchronizes_rounds(backend: Backend) {
+    let text = output(backend, "barrier", &[]);
+    let rounds: Vec<_> = text
+        .lines()
+        .map(|line| line.rsplit(' ').next().expect("a round"))
+        .collect();
+    assert_eq!(
+        rounds,
+        ["1", "1", "1", "2", "2", "2", "3", "3", "3"],
+        "{text}"
+    );
 }
 
-#[test]
-fn condition_waits_for_enough_stock() {
-    assert_prints("condition", &["3 in stock", "sold 3"]);
+on_both_backends!(condition_waits_for_enough_stock);
+fn condition_waits_for_enough_stock(backend: Backend) {
+    assert_prints(backend, "condition", &["3 in stock", "sold 3"]);
 }
 
-#[test]
-fn unprotected_continues_without_a_server() {
+on_both_backends!(unprotected_continues_without_a_server);
+fn unprotected_continues_without_a_server(backend: Backend) {
     assert_prints(
+        backend,
         "unprotected",
         &["the cache is warm", "without a lock: ", "the cache is warm"],
     );
@@ -236,6 +261,7 @@ fn unprotected_continues_without_a_server() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn leader_is_fenced_by_postgres() {
     let (server, database) = (Server::start(), support::service::Service::postgres());
     let url = server.url();
@@ -258,9 +284,11 @@ fn leader_is_fenced_by_postgres() {
 }
 
 #[cfg(feature = "prometheus")]
-#[test]
-fn metrics_prints_prometheus_format() {
+on_both_backends!(metrics_prints_prometheus_format);
+#[cfg(feature = "prometheus")]
+fn metrics_prints_prometheus_format(backend: Backend) {
     assert_prints(
+        backend,
         "metrics",
         &[
             "# TYPE lockwright_wait_seconds histogram",
@@ -269,38 +297,39 @@ fn metrics_prints_prometheus_format() {
     );
 }
 
-#[test]
-fn nightly_job_runs_once() {
+on_both_backends!(nightly_job_runs_once);
+fn nightly_job_runs_once(backend: Backend) {
     assert_prints(
+        backend,
         "nightly_job",
         &["host 1: sent", "host 2: skipped", "host 3: skipped"],
     );
 }
 
-#[test]
-fn semaphore_limits_concurrent_calls() {
-    for text in outputs("semaphore", &[]) {
-        let calls: Vec<_> = text
-            .lines()
-            .filter_map(|line| line.split_once(" ms  Good day, customer "))
-            .collect();
-        let customers: BTreeSet<_> = calls.iter().map(|(_, customer)| *customer).collect();
-        assert_eq!((calls.len(), customers.len()), (9, 9), "{text}");
-        // Nine calls of 200 ms each, three at a time.
-        let last = calls
-            .iter()
-            .map(|(time, _)| time.trim().parse::<u32>().expect("elapsed milliseconds"))
-            .max();
-        assert!(last >= Some(600), "{text}");
-    }
+on_both_backends!(semaphore_limits_concurrent_calls);
+fn semaphore_limits_concurrent_calls(backend: Backend) {
+    let text = output(backend, "semaphore", &[]);
+    let calls: Vec<_> = text
+        .lines()
+        .filter_map(|line| line.split_once(" ms  Good day, customer "))
+        .collect();
+    let customers: BTreeSet<_> = calls.iter().map(|(_, customer)| *customer).collect();
+    assert_eq!((calls.len(), customers.len()), (9, 9), "{text}");
+    // Nine calls of 200 ms each, three at a time.
+    let last = calls
+        .iter()
+        .map(|(time, _)| time.trim().parse::<u32>().expect("elapsed milliseconds"))
+        .max();
+    assert!(last >= Some(600), "{text}");
+}
+
+on_both_backends!(without_async_renews_the_lease);
+fn without_async_renews_the_lease(backend: Backend) {
+    assert_prints(backend, "without_async", &["held throughout"]);
 }
 
 #[test]
-fn without_async_renews_the_lease() {
-    assert_prints("without_async", &["held throughout"]);
-}
-
-#[test]
+#[ignore = "needs Redis"]
 fn shutdown_releases_locks_on_signal() {
     let server = Server::start();
     for name in ["INT", "TERM"] {

@@ -67,6 +67,11 @@ async fn snapshot_with_waiters(client: &Client, name: &str, count: usize) -> Tes
     Err(format!("{name} never had {count} waiters").into())
 }
 
+/// Fails if one group of checks hangs.
+async fn step(checks: impl Future<Output = TestResult>) -> TestResult {
+    timeout(Duration::from_secs(120), checks).await?
+}
+
 fn check_released_api(url: String) -> TestResult {
     let target = Target {
         url,
@@ -75,20 +80,19 @@ fn check_released_api(url: String) -> TestResult {
     let steps = async {
         let a = target.connect("alice").await?;
         let b = target.connect("bob").await?;
-        client::errors(&target, &a, &b).await?;
-        client::settings(&target, &a, &b).await?;
-        primitives::locks(&target, &a, &b).await?;
-        primitives::fair(&target, &a, &b).await?;
-        primitives::multi_locks_and_semaphores(&target, &a, &b).await?;
-        primitives::readers(&target, &a, &b).await?;
-        primitives::owners(&target, &a, &b).await?;
-        primitives::fenced(&target, &a, &b).await?;
-        client::inspection(&target, &a, &b).await?;
-        client::hidden(&target, &a, &b).await?;
-        client::closing(&target, &a, &b).await
+        step(client::errors(&target, &a, &b)).await?;
+        step(client::settings(&target, &a, &b)).await?;
+        step(primitives::locks(&target, &a, &b)).await?;
+        step(primitives::fair(&target, &a, &b)).await?;
+        step(primitives::multi_locks_and_semaphores(&target, &a, &b)).await?;
+        step(primitives::readers(&target, &a, &b)).await?;
+        step(primitives::owners(&target, &a, &b)).await?;
+        step(primitives::fenced(&target, &a, &b)).await?;
+        step(client::inspection(&target, &a, &b)).await?;
+        step(client::hidden(&target, &a, &b)).await?;
+        step(client::closing(&target, &a, &b)).await
     };
-    tokio::runtime::Runtime::new()?
-        .block_on(async { timeout(Duration::from_secs(120), steps).await })??;
+    tokio::runtime::Runtime::new()?.block_on(steps)?;
 
     let client = block_on(target.connect("sync"))?;
     let guard = block_on(client.lock("sync"))?;
@@ -105,6 +109,7 @@ fn memory() -> TestResult {
 
 #[cfg(feature = "driver")]
 #[test]
+#[ignore = "needs Redis"]
 fn redis() -> TestResult {
     let server = support::server::Server::start();
     check_released_api(server.url())
@@ -112,6 +117,7 @@ fn redis() -> TestResult {
 
 #[cfg(feature = "driver")]
 #[test]
+#[ignore = "needs Redis"]
 fn redisson() -> TestResult {
     let server = support::service::Service::redisson();
     check_released_api(server.url())
@@ -119,6 +125,7 @@ fn redisson() -> TestResult {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn postgres() -> TestResult {
     let server = support::service::Service::postgres();
     check_released_api(server.url())
@@ -126,6 +133,7 @@ fn postgres() -> TestResult {
 
 #[cfg(feature = "etcd")]
 #[test]
+#[ignore = "needs etcd"]
 fn etcd() -> TestResult {
     let server = support::service::Service::etcd();
     check_released_api(server.url())
@@ -133,6 +141,7 @@ fn etcd() -> TestResult {
 
 #[cfg(feature = "zookeeper")]
 #[test]
+#[ignore = "needs ZooKeeper"]
 fn zookeeper() -> TestResult {
     let server = support::service::Service::zookeeper();
     check_released_api(server.url())

@@ -19,6 +19,7 @@ async fn assert_advice(url: &str, family: &str, expected: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn advice_keeps_the_redisson_format() {
     let primary = Server::start();
     let sentinel = Sentinel::start(&format!("127.0.0.1 {}", primary.port()), "");
@@ -48,6 +49,7 @@ async fn advice_keeps_the_redisson_format() {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn advice_keeps_tls() {
     use crate::support::server::free_port;
     use crate::support::tls::{CertificateAuthority, server_arguments};

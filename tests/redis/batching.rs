@@ -11,15 +11,22 @@ use tokio::time::sleep;
 use crate::clients::wait_until_no_locks;
 use crate::harness::{command, connect};
 use crate::support::cluster::Cluster;
+use crate::support::progress::Progress;
 use crate::support::proxy::{Direction, Proxy};
 use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 /// Acquires the locks `0..count` concurrently.
 async fn lock_each(client: &Client, count: usize) -> Vec<std::result::Result<Guard, LockError>> {
-    let locks = (0..count).map(|n| client.lock(n.to_string()).lock());
-    with_timeout("the locks", join_all(locks)).await
+    let progress = Progress::default();
+    let locks = (0..count).map(|n| {
+        client
+            .lock(n.to_string())
+            .lock()
+            .inspect(|_| progress.advance())
+    });
+    progress.watch(join_all(locks)).await
 }
 
 #[track_caller]
@@ -31,6 +38,7 @@ fn assert_refused(result: std::result::Result<Guard, LockError>, expected: &str)
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn every_kind_of_lock_shares_a_call() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -53,6 +61,7 @@ async fn every_kind_of_lock_shares_a_call() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn queued_release_precedes_later_requests() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -70,6 +79,7 @@ async fn queued_release_precedes_later_requests() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn stalled_and_dropped_callers_delay_no_others() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -92,6 +102,7 @@ async fn stalled_and_dropped_callers_delay_no_others() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn foreign_key_fails_only_its_own_request() {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -104,6 +115,7 @@ async fn foreign_key_fails_only_its_own_request() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn denied_key_fails_only_its_own_request() {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -114,6 +126,7 @@ async fn denied_key_fails_only_its_own_request() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn batch_survives_a_script_flush() {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -123,6 +136,7 @@ async fn batch_survives_a_script_flush() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn batch_at_maxmemory_releases_and_refuses_new_locks() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -137,6 +151,7 @@ async fn batch_at_maxmemory_releases_and_refuses_new_locks() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn missing_replica_fails_only_the_grants_of_a_batch() -> Result {
     let server = Server::start();
     let _held = connect(server.url()).await.lock("held").await?;
@@ -161,6 +176,7 @@ async fn missing_replica_fails_only_the_grants_of_a_batch() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn requests_do_not_wait_for_earlier_replies() {
     let server = Server::start();
     let proxy = Proxy::to(server.port());
@@ -174,6 +190,7 @@ async fn requests_do_not_wait_for_earlier_replies() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn cluster_batches_within_each_slot() -> Result {
     let cluster = Cluster::start(3, 0).await;
     let client = connect(cluster.url()).await;
@@ -189,6 +206,7 @@ async fn cluster_batches_within_each_slot() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn semaphore_burst_shares_scans_of_the_holders() -> Result {
     let server = Server::start();
     let semaphore = connect(server.url()).await.semaphore("a", 5000);
@@ -201,6 +219,7 @@ async fn semaphore_burst_shares_scans_of_the_holders() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn holder_past_the_limit_is_refused() -> Result {
     let server = Server::start();
     let semaphore = connect(server.url()).await.semaphore("a", 20_000);

@@ -16,6 +16,7 @@ use crate::{MILLI, Result};
 
 /// The replacement server does not know about the cached read, so it admits a writer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn value_is_invalidated_on_disconnect() -> Result {
     let (first, second) = (Server::start(), Server::start());
     let proxy = Proxy::to(first.port());
@@ -45,6 +46,7 @@ async fn value_is_invalidated_on_disconnect() -> Result {
 
 /// Invalidation is pushed to all readers in parallel and does not wait for polling.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn write_invalidates_all_caches_in_one_round_trip() -> Result {
     let (server, latency, price) = (Server::start(), 400 * MILLI, AtomicU64::new(100));
     let proxies = [(); 3].map(|()| Proxy::to(server.port()));
@@ -71,6 +73,7 @@ async fn write_invalidates_all_caches_in_one_round_trip() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reconnect_revalidates_without_reloading() -> Result {
     let _logs = logs::collect();
     let server = Server::start();
@@ -108,6 +111,7 @@ async fn reconnect_revalidates_without_reloading() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn concurrent_callers_share_one_outage() -> Result {
     let mut server = Server::start();
     let client = connect(server.url() + "?unavailable_after=1s").await;

@@ -30,6 +30,7 @@ async fn poll_then_drop<F: Future>(times: usize, work: F) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn dropping_a_future_after_any_poll_leaks_nothing() -> Result {
     let server = Server::start();
     let (one, other) = (connect(server.url()).await, connect(server.url()).await);
@@ -68,6 +69,7 @@ async fn dropping_a_future_after_any_poll_leaks_nothing() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn cancelled_writer_unblocks_queued_readers() -> Result {
     let server = Server::start();
     let [one, two, three] = [(); 3].map(|()| connect(server.url()));

@@ -108,6 +108,7 @@ fn subscriber_count(node: &Server) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn standalone_server_and_invalid_urls_are_refused() {
     let server = Server::start();
     let refusal = Client::connect(format!("redis-cluster://127.0.0.1:{}", server.port())).await;
@@ -129,6 +130,7 @@ async fn standalone_server_and_invalid_urls_are_refused() {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn connects_over_tls() -> Result {
     use crate::support::tls::{CertificateAuthority, server_arguments};
 
@@ -150,6 +152,7 @@ async fn connects_over_tls() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn locks_survive_resharding_and_failover() -> Result {
     let mut cluster = Cluster::start(3, 2).await;
     let (replica, new) = (3, 4);

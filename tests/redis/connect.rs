@@ -10,6 +10,7 @@ use crate::support::server::{Server, free_port};
 use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn plain_url_to_cluster_or_sentinel_suggests_the_scheme() -> Result {
     let node = Server::start_with(&["--cluster-enabled", "yes"]);
     let (port, dir) = (free_port(), tempfile::tempdir()?);
@@ -49,6 +50,7 @@ async fn plain_url_to_cluster_or_sentinel_suggests_the_scheme() -> Result {
 
 /// The application receives the new password after the server has switched to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn password_can_be_rotated() -> Result {
     let server = Server::start();
     command(

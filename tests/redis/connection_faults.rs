@@ -16,6 +16,7 @@ use crate::{MILLI, Result, SECOND};
 
 /// The server grants the names, but the client never receives the reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn lock_all_survives_a_lost_reply() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());
@@ -32,6 +33,7 @@ async fn lock_all_survives_a_lost_reply() -> Result {
 
 /// `try_lock` sends no request while another task of the same client is waiting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn disconnect_does_not_fail_try_lock() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());
@@ -51,6 +53,7 @@ async fn disconnect_does_not_fail_try_lock() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn reconnect_preserves_holds_and_queue_positions() -> Result {
     // Detecting a half-open connection takes a request timeout plus a PING timeout.
     let faults = [
@@ -82,6 +85,7 @@ async fn assert_handoff_survives(fault: &str, limit: Duration) -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn polling_recovers_from_a_lost_message() -> Result {
     let contended = ContendedLock::new().await?;
     contended.proxies[1].inject("granted next", Fault::Drop, 1);
@@ -113,6 +117,7 @@ async fn polling_recovers_from_a_lost_message() -> Result {
 
 /// A hold orphaned by a late request is released as soon as another client requests the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn late_or_duplicate_requests_do_not_affect_later_holds() -> Result {
     let calls = [Fault::Duplicate, Fault::Stall]
         .into_iter()
@@ -143,6 +148,7 @@ async fn late_or_duplicate_requests_do_not_affect_later_holds() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn invalid_messages_are_ignored() -> Result {
     let contended = ContendedLock::new().await?;
     let mut admin = contended.server.connection();
@@ -175,6 +181,7 @@ async fn invalid_messages_are_ignored() -> Result {
 /// After a pause the replies are already in the socket buffer. Treating them as timed out would
 /// resend every request and overload the client again.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn paused_client_reads_buffered_replies() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -192,6 +199,7 @@ async fn paused_client_reads_buffered_replies() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn slow_server_keeps_its_connection_and_locks() -> Result {
     let server = Server::start();
     let link = SlowLink::to(server.port());
@@ -204,6 +212,7 @@ async fn slow_server_keeps_its_connection_and_locks() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn reconnects_while_a_reply_is_overdue() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());

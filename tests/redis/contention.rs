@@ -14,8 +14,9 @@ use tokio::time::sleep;
 use crate::clients::wait_until_no_locks;
 use crate::support::cluster::Cluster;
 use crate::support::fence::{Fence, Writer};
+use crate::support::progress::count_reaches;
 use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::with_timeout;
 use crate::support::worker::{self, Worker};
 use crate::{MILLI, Result};
 
@@ -28,6 +29,7 @@ const NAMES: [&str; 10] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
 const PERMITS: u32 = 4;
 
 #[test]
+#[ignore = "needs Redis"]
 fn processes_respect_locks_and_permit_limits() -> Result {
     let runtime = Runtime::new()?;
     match worker::config() {
@@ -117,13 +119,14 @@ impl WorkerPool {
 
     async fn assert_all_progress(&self) {
         let before = self.acquisitions();
-        let all_progressed = || {
-            self.acquisitions()
-                .iter()
-                .zip(&before)
-                .all(|(now, before)| *now > before + 1)
+        // Each task must acquire twice: the first acquire may have been under way.
+        let steps = async || {
+            let counts = self.acquisitions().into_iter().zip(&before);
+            counts
+                .map(|(now, before)| (now - before).min(2) as usize)
+                .sum()
         };
-        eventually("every task to make progress", all_progressed).await;
+        count_reaches("every task to make progress", 2 * before.len(), steps).await;
     }
 
     async fn finish(mut self) -> Result {

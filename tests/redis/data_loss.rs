@@ -10,6 +10,7 @@ use crate::support::server::Server;
 use crate::support::time::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn holder_loses_the_lock_and_waiter_acquires_it() -> Result {
     for fault in ["restart", "FLUSHALL"] {
         let mut contended = ContendedLock::new().await?;
@@ -30,6 +31,7 @@ async fn holder_loses_the_lock_and_waiter_acquires_it() -> Result {
 
 /// The holder finishes before the next renewal would have detected the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn unlock_reports_undetected_loss() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -41,6 +43,7 @@ async fn unlock_reports_undetected_loss() -> Result {
 
 /// The replacement server's clock is effectively one hour behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn tokens_increase_when_the_server_clock_is_behind() -> Result {
     let (first, second) = (Server::start(), Server::start());
     let proxy = Proxy::to(first.port());
@@ -72,6 +75,7 @@ async fn tokens_increase_when_the_server_clock_is_behind() -> Result {
 
 /// A local handoff sends no request, so it continues the token range of a hold that is already lost.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn new_grants_rise_after_data_loss_and_a_stale_local_handoff_is_fenced() -> Result {
     let server = Server::start();
     let client = connect(server.url() + "?lease=600s").await;

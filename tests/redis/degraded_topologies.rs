@@ -9,6 +9,7 @@ use crate::support::server::Server;
 use crate::{Result, SECOND};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn connects_while_one_shard_is_down() -> Result {
     let mut cluster = Cluster::start(3, 0).await;
     cluster.nodes[2].kill();
@@ -21,6 +22,7 @@ async fn connects_while_one_shard_is_down() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn holders_renew_during_a_slot_migration() -> Result {
     let cluster = Cluster::start(1, 1).await;
     let client = Client::connect(cluster.url()).lease(4 * SECOND).await?;
@@ -50,6 +52,7 @@ fn monitor(server: &Server, settings: &str) -> Sentinel {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn stale_sentinel_is_skipped() -> Result {
     let primary = start_primary();
     let (demoted, hung) = (start_replica(&primary), Server::start());
@@ -74,6 +77,7 @@ async fn stale_sentinel_is_skipped() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn sentinel_authentication_errors_name_the_option() {
     let server = Server::start();
     let sentinel = monitor(&server, "requirepass sesame");
@@ -91,6 +95,7 @@ async fn sentinel_authentication_errors_name_the_option() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn stale_sentinel_does_not_hide_an_announced_failover() -> Result {
     use crate::support::resp::Reply;
     use crate::support::time::eventually;
@@ -144,6 +149,7 @@ async fn stale_sentinel_does_not_hide_an_announced_failover() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn hung_shard_does_not_delay_renewals_on_others() -> Result {
     let cluster = Cluster::start(3, 0).await;
     cluster.set("cluster-node-timeout 60000");

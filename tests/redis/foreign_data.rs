@@ -68,6 +68,7 @@ impl<'a> ForeignKey<'a> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn foreign_lock_key_is_refused_and_preserved() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -85,6 +86,7 @@ async fn foreign_lock_key_is_refused_and_preserved() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn foreign_queue_key_refuses_waiters_and_is_preserved() -> Result {
     let server = Server::start();
     let holder = connect(server.url()).await;
@@ -103,6 +105,7 @@ async fn foreign_queue_key_refuses_waiters_and_is_preserved() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn foreign_fenced_key_is_refused_and_preserved() {
     let server = Server::start();
     let fenced = connect(server.url()).await.fenced("a");
@@ -114,6 +117,7 @@ async fn foreign_fenced_key_is_refused_and_preserved() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn foreign_redisson_keys_are_refused_and_preserved() -> Result {
     let server = Server::start();
     let client = connect(redisson_url(&server)).await;

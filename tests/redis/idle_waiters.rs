@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::connect;
 use crate::support::cluster::Cluster;
+use crate::support::progress::count_reaches;
 use crate::support::server::Server;
 use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
@@ -31,7 +32,7 @@ async fn assert_few_calls(url: String, server: &Server, window: Duration) -> Res
         }
     }
     let enqueued = || server.command_calls(&["rpush"]);
-    eventually("all waiters", || enqueued() >= WAITERS).await;
+    count_reaches("all waiters", WAITERS, async || enqueued()).await;
 
     sleep(2 * SECOND).await;
 
@@ -45,6 +46,7 @@ async fn assert_few_calls(url: String, server: &Server, window: Duration) -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn single_server_batches_rechecks() -> Result {
     let server = Server::start();
     assert_few_calls(server.url(), &server, 6 * SECOND).await
@@ -52,12 +54,13 @@ async fn single_server_batches_rechecks() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly crowd"]
-async fn cluster_rechecks_less_often() -> Result {
+async fn cluster_rechecks_less_often_nightly() -> Result {
     let cluster = Cluster::start(1, 0).await;
     assert_few_calls(cluster.url(), &cluster.nodes[0], 22 * SECOND).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn relaxed_waiters_keep_their_positions() -> Result {
     let cluster = Cluster::start(1, 0).await;
     let server = &cluster.nodes[0];
@@ -67,7 +70,7 @@ async fn relaxed_waiters_keep_their_positions() -> Result {
     let client = connect(cluster.url()).await;
     let enqueued = || server.command_calls(&["rpush"]);
     names().for_each(|name| drop(tokio::spawn(client.lock(name).lock())));
-    eventually("all waiters", || enqueued() == 700).await;
+    count_reaches("all waiters", 700, async || enqueued()).await;
     sleep(3 * SECOND).await;
 
     // The second client's recheck gives the first 5 s to respond.

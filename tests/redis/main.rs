@@ -1,7 +1,9 @@
 //! Behaviour specific to Redis: topologies, fault tolerance and server load.
 //!
 //! Every test starts its own servers, so tests can run in parallel. They need `redis-server`, and
-//! `openssl` with the `tls` feature. Start at [`harness::ContendedLock`] and [`connection_faults`]
+//! `openssl` with the `tls` feature, so run them with `-- --include-ignored`.
+//!
+//! Start at [`harness::ContendedLock`] and [`connection_faults`]
 //! for the typical shape of a test. Backend-independent behaviour is in `tests/conformance`.
 
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::connect;
+use crate::support::progress::while_rising;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 fn names(count: usize) -> impl Iterator<Item = String> {
@@ -12,6 +12,7 @@ fn names(count: usize) -> impl Iterator<Item = String> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn lock_any_finds_a_name_in_a_half_free_pool_with_few_requests() -> Result {
     let server = Server::start();
     let _half = connect(server.url()).await.lock_all(names(250)).await?;
@@ -27,6 +28,7 @@ async fn lock_any_finds_a_name_in_a_half_free_pool_with_few_requests() -> Result
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn large_lock_all_waits_for_a_held_name() -> Result {
     let server = Server::start();
     let (one, other) = (connect(server.url()).await, connect(server.url()).await);
@@ -36,7 +38,8 @@ async fn large_lock_all_waits_for_a_held_name() -> Result {
     let waiter = tokio::spawn(all.lock());
     wait_for_waiters(&other, "00500", 1).await;
     blocker.unlock().await?;
-    let guard = with_timeout("all names", waiter).await??;
+    let held = || server.connection().ok(&["DBSIZE"]).int();
+    let guard = while_rising(held, waiter).await??;
     assert_eq!(other.inspect("*").await?.len(), 1000);
     guard.unlock().await?;
     wait_until_no_locks(&other).await;
@@ -44,6 +47,7 @@ async fn large_lock_all_waits_for_a_held_name() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn large_lock_all_stops_at_its_timeout() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());

@@ -13,6 +13,7 @@ use crate::{MILLI, Result, SECOND};
 /// Models the failover of a managed service: the old primary becomes a replica but keeps its
 /// connections open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn follows_an_endpoint_to_a_new_primary() -> Result {
     let [old, new] = [(); 2].map(|()| Server::start_with(&["--repl-diskless-sync-delay", "0"]));
     let proxies = [
@@ -48,6 +49,7 @@ async fn follows_an_endpoint_to_a_new_primary() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn tolerates_a_one_second_round_trip() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());
@@ -69,6 +71,7 @@ async fn tolerates_a_one_second_round_trip() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn unreliable_proxy_causes_no_loss_or_error() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());

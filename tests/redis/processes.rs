@@ -146,6 +146,7 @@ impl Fixture {
 
 /// Also the entry point of this module's worker processes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn killed_holder_expires_after_its_lease() -> Result {
     if let Some(config) = worker::config() {
         return run_worker(&config).await;
@@ -165,6 +166,7 @@ async fn killed_holder_expires_after_its_lease() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn paused_holder_loses_the_lock_and_is_fenced() -> Result {
     let fixture = Fixture::new().await?;
     let mut holder = fixture.holder("lock").await;
@@ -180,6 +182,7 @@ async fn paused_holder_loses_the_lock_and_is_fenced() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn killed_waiter_is_skipped() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
@@ -200,6 +203,7 @@ async fn killed_waiter_is_skipped() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn paused_waiter_blocks_others_for_one_handoff_lease() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
@@ -214,6 +218,7 @@ async fn paused_waiter_blocks_others_for_one_handoff_lease() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn kept_lock_outlives_its_process() -> Result {
     let fixture = Fixture::new().await?;
     let mut holder = fixture.holder("lock").await;
@@ -231,6 +236,7 @@ async fn kept_lock_outlives_its_process() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn graceful_shutdown_releases_immediately() -> Result {
     let fixture = Fixture::new().await?;
     let holder = fixture.holder("lock").await;
@@ -247,6 +253,7 @@ async fn graceful_shutdown_releases_immediately() -> Result {
 /// The server evicted the paused waiters. If each had to detect that by polling, recovery would
 /// take 1.5 s per waiter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn resumed_process_requeues_all_waiters() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
@@ -266,6 +273,7 @@ async fn resumed_process_requeues_all_waiters() -> Result {
 
 /// At one handoff lease per waiter, this would exceed the test timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn waiters_of_one_paused_client_are_evicted_together() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
@@ -279,6 +287,7 @@ async fn waiters_of_one_paused_client_are_evicted_together() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn paused_waiting_writer_stops_blocking_readers() -> Result {
     let fixture = Fixture::new().await?;
     let _reader = fixture.holder("read").await;

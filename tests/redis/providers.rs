@@ -76,6 +76,7 @@ async fn assert_locks_work(url: String) -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn waiters_poll_if_publish_is_sharded() -> Result {
     let server = Server::start();
     let url = ELASTICACHE_SERVERLESS.serve(&server);
@@ -90,6 +91,7 @@ async fn waiters_poll_if_publish_is_sharded() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn polling_can_be_requested() -> Result {
     let server = Server::start_with(&["--rename-command", "PUBLISH", ""]);
     let refusal = Client::connect(server.url()).await;
@@ -98,17 +100,20 @@ async fn polling_can_be_requested() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn native_scripts_declare_their_keys() -> Result {
     assert_locks_work(DRAGONFLY.serve(&Server::start())).await
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn redisson_script_declares_its_keys() -> Result {
     let server = Server::start();
     assert_locks_work(DRAGONFLY.serve(&server).replace("redis:", "redisson:")).await
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn redis_6_0_is_accepted() -> Result {
     let provider = Provider {
         intercept: |command| match command {
@@ -131,6 +136,7 @@ async fn redis_6_0_is_accepted() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn server_without_resp3_is_refused() {
     let server = Server::start();
     command(&server, "ACL SETUSER worker on >sesame +@all");
@@ -160,6 +166,7 @@ async fn server_without_resp3_is_refused() {
 
 /// Redis 8.8 refuses `SUBSCRIBE` when it is full. The mock does so for earlier versions.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn holder_reconnects_to_a_full_server() -> Result {
     static IS_FULL: AtomicBool = AtomicBool::new(false);
     let provider = Provider {
@@ -198,6 +205,7 @@ async fn holder_reconnects_to_a_full_server() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn refused_subscription_does_not_shift_replies() -> Result {
     let server = Server::start();
     let holder = connect(redisson_url(&server)).await;
@@ -222,6 +230,7 @@ async fn refused_subscription_does_not_shift_replies() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn large_fenced_reads_leave_the_lock_connection_open() -> Result {
     let server = Server::start();
     server.connection().ok(&[

@@ -22,6 +22,7 @@ async fn start_worker(server: &Server, command: &str) -> Worker {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn fair_waiters_of_a_paused_client_are_evicted_together() -> Result {
     let server = Server::start();
     let client = connect(redisson_url(&server)).await;
@@ -53,6 +54,7 @@ async fn reader_has_to_wait(client: &Client) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn readers_stop_yielding_to_a_paused_writer() -> Result {
     let server = Server::start();
     let holder = connect(redisson_url(&server)).await;
@@ -76,6 +78,7 @@ async fn readers_stop_yielding_to_a_paused_writer() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn crashed_reader_expires_beside_a_live_one() -> Result {
     let server = Server::start();
     let client = connect(redisson_url(&server)).await;
@@ -99,6 +102,7 @@ async fn crashed_reader_expires_beside_a_live_one() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn java_holder_id_is_not_an_owner() -> Result {
     const THREAD: &str = "8743c9c0-0795-4907-87fd-6c719a6b4586:1";
     let server = Server::start();
@@ -125,6 +129,7 @@ async fn java_holder_id_is_not_an_owner() -> Result {
 
 /// A subscription counts as a waiter, so it must not outlive the wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn slow_connection_leaves_no_subscription_behind() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());
@@ -148,6 +153,7 @@ async fn slow_connection_leaves_no_subscription_behind() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn many_idle_writers_recheck_rarely_and_stay_ahead_of_readers() -> Result {
     let server = Server::start();
     let holder = Client::connect(redisson_url(&server))

@@ -8,6 +8,7 @@ use lockwright::{Client, ConnectError, LockError, Owner};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
+use crate::support::progress::count_reaches;
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
@@ -78,6 +79,7 @@ fn partition(proxy: &Proxy) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn quorum_behaves_like_a_single_server() -> Result {
     let servers: [Server; 3] = std::array::from_fn(|_| Server::start());
     let url = url(servers.each_ref().map(Server::port));
@@ -130,6 +132,7 @@ async fn quorum_behaves_like_a_single_server() -> Result {
 
 /// A failing minority affects neither availability nor mutual exclusion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn tolerates_two_of_five_servers_failing() -> Result {
     let mut servers: [Server; 5] = std::array::from_fn(|_| Server::start());
     let proxies = servers.each_ref().map(|server| Proxy::to(server.port()));
@@ -155,7 +158,7 @@ async fn tolerates_two_of_five_servers_failing() -> Result {
     };
     let assert_progress = async |phase: &str| {
         let (started, target) = (Instant::now(), sections.load(SeqCst) + 30);
-        eventually(phase, || sections.load(SeqCst) > target).await;
+        count_reaches(phase, target + 1, async || sections.load(SeqCst)).await;
         println!("{phase}: {:?}", started.elapsed());
     };
     let faults = async {
@@ -194,6 +197,7 @@ async fn tolerates_two_of_five_servers_failing() -> Result {
 /// The holder has votes from servers 0 and 1. Server 0 restarts empty, so a competitor could
 /// otherwise form a second majority with server 2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn restarted_server_cannot_vote_for_one_lease() -> Result {
     let mut servers: [Server; 3] = std::array::from_fn(|_| Server::start());
     let proxies = || servers.each_ref().map(|server| Proxy::to(server.port()));
@@ -219,6 +223,7 @@ async fn restarted_server_cannot_vote_for_one_lease() -> Result {
 
 /// The competitor reaches only the restarted server, which can vote again, and one other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn kept_lock_survives_a_server_restart() -> Result {
     let (mut servers, proxies, [one, other]) = start_quorum().await?;
     one.lock("a").await?.keep_for(600 * SECOND).await?;
@@ -243,6 +248,7 @@ async fn kept_lock_survives_a_server_restart() -> Result {
 
 /// One server is unreachable at the moment of cancellation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn cancelled_keep_for_is_undone_on_every_server() -> Result {
     let (servers, proxies, [one, other]) = start_quorum().await?;
     let guard = one.lock("a").await?;
@@ -268,6 +274,7 @@ async fn cancelled_keep_for_is_undone_on_every_server() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn minority_client_does_not_block_others() -> Result {
     let (_servers, proxies, [one, isolated]) = start_quorum().await?;
     proxies[1][1..].iter().for_each(partition);
@@ -295,6 +302,7 @@ async fn minority_client_does_not_block_others() -> Result {
 
 /// The release reaches the servers at different times while the holder keeps renewing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn force_release_wins_against_renewal() -> Result {
     let (servers, proxies, [one, operator]) = start_quorum().await?;
     let guard = one.lock("a").await?;
@@ -309,6 +317,7 @@ async fn force_release_wins_against_renewal() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn waiters_miss_no_wakeups() -> Result {
     let (_servers, _proxies, clients) = start_quorum::<3>().await?;
     let late = try_join_all(clients.iter().enumerate().map(async |(number, client)| {
@@ -335,6 +344,7 @@ async fn waiters_miss_no_wakeups() -> Result {
 
 /// A renewal that is in flight during the release must not reacquire the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn renewal_does_not_resurrect_a_released_lock() -> Result {
     let (servers, proxies, [one]) = start_quorum().await?;
     proxies[0].iter().for_each(|proxy| proxy.delay(5 * MILLI));
@@ -351,6 +361,7 @@ async fn renewal_does_not_resurrect_a_released_lock() -> Result {
 
 /// On one thread, so that no background renewal runs between the grant and the fault.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
     let scenario = async |fault: &str, victim: usize| {
         let (mut servers, _proxies, [holder, other]) = start_quorum().await?;
@@ -377,6 +388,7 @@ async fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn one_server_under_two_addresses_has_one_vote() -> Result {
     let (mut servers, [proxies], _clients) = start_quorum().await?;
     let url = url([servers[0].port(), proxies[0].port(), servers[1].port()]);
@@ -392,6 +404,7 @@ async fn one_server_under_two_addresses_has_one_vote() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn split_vote_with_an_owner_resolves() -> Result {
     let (servers, proxies, [holder, with_owner, plain]) = start_quorum().await?;
     proxies.iter().for_each(|proxies| partition(&proxies[0]));
@@ -418,6 +431,7 @@ async fn split_vote_with_an_owner_resolves() -> Result {
 
 /// The holder has a bare majority, and one of its servers misses the first attempt to re-enter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn owner_that_queued_behind_a_vote_still_reenters() -> Result {
     let (servers, proxies, [client, other]) = start_quorum().await?;
     partition(&proxies[0][0]);

@@ -9,6 +9,7 @@ use crate::support::time::eventually;
 use crate::{Result, SECOND};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reentry_sends_no_request() -> Result {
     let server = Server::start();
     let lock = Client::connect(server.url())
@@ -35,6 +36,7 @@ async fn reentry_sends_no_request() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn contended_with_is_handed_off_locally() -> Result {
     let server = Server::start();
     let lock = Client::connect(server.url()).await?.lock("a");
@@ -45,6 +47,7 @@ async fn contended_with_is_handed_off_locally() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn waiting_owners_do_not_poll() -> Result {
     let server = Server::start();
     let client = Client::connect(server.url()).await?;
@@ -68,6 +71,7 @@ async fn waiting_owners_do_not_poll() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn keeping_a_reentry_reports_undetected_loss() -> Result {
     let server = Server::start();
     let (lock, owner) = (Client::connect(server.url()).await?.lock("a"), Owner::new());

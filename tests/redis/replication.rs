@@ -14,6 +14,7 @@ use crate::support::time::{eventually, with_timeout};
 use crate::{Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn acknowledged_lock_survives_the_primary() -> Result {
     let mut primary = start_primary();
     let proxy = Proxy::to(primary.port());

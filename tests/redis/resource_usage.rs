@@ -6,15 +6,17 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Guard, LockError};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::clients::wait_until_no_locks;
 use crate::harness::{command, connect};
+use crate::support::progress::try_join_steadily;
 use crate::support::server::Server;
 use crate::support::time::eventually;
 use crate::{Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn idle_lock_key_expires() -> Result {
     let server = Server::start();
     let client = connect(server.url()).await;
@@ -33,6 +35,7 @@ async fn idle_lock_key_expires() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
     let server = Server::start();
     let (holder, client) = (connect(server.url()).await, connect(server.url()).await);
@@ -60,7 +63,7 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
     assert!(calls < 500 * seconds, "{calls} calls in {seconds} s");
     guard.unlock().await?;
     let others = tasks.split_off(2_000);
-    for task in timeout(60 * SECOND, try_join_all(tasks)).await?? {
+    for task in try_join_steadily(tasks).await? {
         task?;
     }
     assert!(order.lock().unwrap().is_sorted());
@@ -70,6 +73,7 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn inspect_scans_a_large_keyspace_in_batches() -> anyhow::Result<()> {
     let server = Server::start();
     let client = Client::connect(server.url()).await?;
@@ -87,6 +91,7 @@ async fn inspect_scans_a_large_keyspace_in_batches() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn operations_use_the_expected_number_of_requests() -> anyhow::Result<()> {
     let server = Server::start();
     let (one, other) = (
@@ -181,6 +186,7 @@ async fn operations_use_the_expected_number_of_requests() -> anyhow::Result<()> 
 
 /// Leases are renewed after a third of their duration, up to twenty per request.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn renewals_are_batched_and_read_only_their_own_holds() -> anyhow::Result<()> {
     let server = Server::start();
     let client = Client::connect(server.url())

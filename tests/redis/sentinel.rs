@@ -44,6 +44,7 @@ async fn record_sections(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn locks_survive_failover() -> Result {
     let mut group = Group::start(3).await;
     let (holder, waiter) = (
@@ -139,6 +140,7 @@ async fn locks_survive_failover() -> Result {
 /// The primary hangs without closing its connections and before the cached read is replicated, so
 /// the new primary admits a writer immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn cached_value_is_not_stale_after_failover() -> Result {
     let group = Group::start(1).await;
     for sentinel in &group.sentinels {
@@ -184,6 +186,7 @@ async fn cached_value_is_not_stale_after_failover() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn discovery_succeeds_or_explains_the_failure() -> Result {
     let server = Server::start_with(&["--requirepass", "tulip"]);
     let plain = Server::start();
@@ -252,6 +255,7 @@ async fn discovery_succeeds_or_explains_the_failure() -> Result {
 
 #[cfg(feature = "tls")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn connects_over_tls() -> Result {
     use crate::support::tls::{CertificateAuthority, server_arguments};
 

@@ -18,6 +18,7 @@ use crate::{MILLI, Result, SECOND};
 
 /// Tasks in the local queue must fail as promptly as the task that sent the request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn unresponsive_server_times_out_and_leaks_nothing() -> Result {
     let assert_unavailable = async |lock: Lock, blocking: bool, limit: Duration| {
         let started = Instant::now();
@@ -72,6 +73,7 @@ async fn unresponsive_server_times_out_and_leaks_nothing() -> Result {
 
 /// One task polls the server on behalf of all local waiters, and its replies count for all of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn queue_time_does_not_count_as_unavailability() -> Result {
     let server = Server::start();
     let (holder, waiter) = (connect(server.url()).await, Client::connect(server.url()));
@@ -94,6 +96,7 @@ async fn queue_time_does_not_count_as_unavailability() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn out_of_memory_refuses_only_new_locks() -> Result {
     let contended = ContendedLock::new().await?;
     let short = Client::connect(contended.server.url())
@@ -124,6 +127,7 @@ async fn out_of_memory_refuses_only_new_locks() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn blocking_script_only_delays_requests() -> Result {
     let contended = ContendedLock::new().await?;
     let dropped = contended.holder.lock("b").await?;
@@ -146,6 +150,7 @@ async fn blocking_script_only_delays_requests() -> Result {
 
 /// Retrying requests that are merely queued would add load, and the server would never catch up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn busy_server_is_not_treated_as_unresponsive() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());

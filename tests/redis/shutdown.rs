@@ -16,6 +16,7 @@ use crate::{MILLI, Result, SECOND};
 
 /// An in-flight request holds timers of the runtime that polled it.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn waiter_inherits_a_request_from_a_stopped_runtime() -> Result {
     let server = Server::start();
     let (client, other) = (connect(server.url()).await, tokio::runtime::Runtime::new()?);
@@ -33,6 +34,7 @@ async fn waiter_inherits_a_request_from_a_stopped_runtime() -> Result {
 
 /// A thread releases locks while the client's runtime is shutting down.
 #[test]
+#[ignore = "needs Redis"]
 fn runtime_shutdown_does_not_panic_other_threads() -> Result {
     let server = Server::start();
     for round in 0..100 {
@@ -58,6 +60,7 @@ fn runtime_shutdown_does_not_panic_other_threads() -> Result {
 
 /// The server is unreachable, so the release would otherwise be retried for a full lease.
 #[test]
+#[ignore = "needs Redis"]
 fn pending_unlock_completes_on_runtime_shutdown() -> Result {
     let (first, second) = (Runtime::new()?, Runtime::new()?);
     let server = Server::start();
@@ -72,6 +75,7 @@ fn pending_unlock_completes_on_runtime_shutdown() -> Result {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn close_flushes_pending_releases() {
     let server = Server::start();
     let other = Runtime::new().unwrap();

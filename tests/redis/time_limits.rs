@@ -40,6 +40,7 @@ async fn connect_gives_up_on_a_server_that_never_replies() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn late_outage_does_not_extend_a_timed_acquire() -> Result {
     let server = Server::start();
     let holder = connect(server.url()).await;

@@ -52,6 +52,7 @@ async fn assert_untrusted(url: String) {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn server_certificate_can_be_pinned_without_its_issuer() -> Result {
     let tls = TlsServer::start("localhost", "");
     Client::connect(tls.url("rediss://localhost", "leaf.pem")).await?;
@@ -60,6 +61,7 @@ async fn server_certificate_can_be_pinned_without_its_issuer() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn announced_ip_addresses_are_verified_against_the_url_host() -> Result {
     let tls = TlsServer::start(
         "localhost",
@@ -77,6 +79,7 @@ async fn announced_ip_addresses_are_verified_against_the_url_host() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn verification_can_be_disabled_with_a_warning() -> Result {
     let tls = TlsServer::start("redis.internal", "");
     let url = |options| format!("rediss://127.0.0.1:{}?{options}", tls.port);

@@ -12,6 +12,7 @@ use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn fenced_value_compares_all_64_bits() -> Result {
     let server = Server::start();
     let fenced = connect(server.url()).await.fenced("a");
@@ -36,6 +37,7 @@ async fn fenced_value_compares_all_64_bits() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn token_scale_keeps_tokens_rising_after_leaving_redisson() -> Result {
     let server = Server::start();
     let redisson = connect(redisson_url(&server)).await;
@@ -61,6 +63,7 @@ async fn token_scale_keeps_tokens_rising_after_leaving_redisson() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn nested_multi_lock_with_a_deadline_raises_every_outer_name() -> Result {
     let server = Server::start();
     let (client, other) = (connect(server.url()).await, connect(server.url()).await);
@@ -82,6 +85,7 @@ async fn nested_multi_lock_with_a_deadline_raises_every_outer_name() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn nested_multi_lock_survives_the_release_of_the_outer_guard() -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());

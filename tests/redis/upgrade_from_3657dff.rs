@@ -25,6 +25,7 @@ fn store_old_value(server: &Server, key: &str, value: &str) -> Result<i64> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn old_values_are_read_whole_and_accept_new_tokens() -> Result {
     let server = Server::start();
     for (name, key, value) in [
@@ -52,6 +53,7 @@ async fn old_values_are_read_whole_and_accept_new_tokens() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn old_values_are_absent_in_the_default_namespace() -> Result {
     let server = Server::start();
     store_old_value(&server, "lw:{order:42}", VALUE)?;

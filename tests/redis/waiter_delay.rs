@@ -51,18 +51,21 @@ async fn assert_free_lock_is_reclaimed(url: String) -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn unused_handoff_expires() -> Result {
     let server = Server::start();
     assert_free_lock_is_reclaimed(server.url()).await
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn unused_redisson_turn_expires() -> Result {
     let server = Server::start();
     assert_free_lock_is_reclaimed(redisson_url(&server)).await
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn unused_redlock_vote_expires() -> Result {
     let servers = [(); 3].map(|()| Server::start());
     let hosts = servers
@@ -74,6 +77,7 @@ async fn unused_redlock_vote_expires() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn paused_writer_stops_blocking_readers_that_never_queue() -> Result {
     let server = Server::start();
     let url = with_lease(server.url());
@@ -84,6 +88,7 @@ async fn paused_writer_stops_blocking_readers_that_never_queue() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn live_waiter_with_a_short_lease_is_never_evicted() -> Result {
     let server = Server::start();
     let client = Client::connect(server.url()).lease(4 * SECOND).await?;
@@ -98,6 +103,7 @@ async fn live_waiter_with_a_short_lease_is_never_evicted() -> Result {
 
 /// The round trip is longer than the short handoff lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn distant_waiter_is_not_starved() -> Result {
     let server = Server::start();
     let link = SlowLink::to(server.port());

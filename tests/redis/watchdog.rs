@@ -13,6 +13,7 @@ use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn outage_after_a_handoff_does_not_lose_the_lock() -> Result {
     let server = Server::start();
     let holder = connect(server.url()).await;
@@ -28,6 +29,7 @@ async fn outage_after_a_handoff_does_not_lose_the_lock() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
+#[ignore = "needs Redis"]
 async fn one_blocked_worker_does_not_stop_renewal() -> Result {
     let server = Server::start();
     let client = Client::connect(server.url()).lease(3 * SECOND).await?;
@@ -40,6 +42,7 @@ async fn one_blocked_worker_does_not_stop_renewal() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn retained_hold_is_not_trusted_beyond_a_third_of_the_lease() -> Result {
     let server = Server::start();
     let keeper = Client::connect(server.url())
@@ -58,6 +61,7 @@ async fn retained_hold_is_not_trusted_beyond_a_third_of_the_lease() -> Result {
 
 /// The guards are dropped after tokio's own thread-local context.
 #[test]
+#[ignore = "needs Redis"]
 fn guards_in_a_thread_local_are_released_at_thread_exit() -> Result {
     thread_local!(static GUARDS: RefCell<Vec<Guard>> = const { RefCell::new(Vec::new()) });
     // After any pause in the process, reading tokio's clock needs that context too.

@@ -1,12 +1,12 @@
 //! Wait conditions and assertions that use a lockwright [`Client`].
 #![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
-use lockwright::{Client, Guard, Lost};
-use tokio::time::sleep;
+use std::cmp::Reverse;
 
-use super::MILLI;
+use lockwright::{Client, Guard, Lost};
+
 use super::support::fence::{Fence, Writer};
-use super::support::time::with_timeout;
+use super::support::progress::count_reaches;
 use super::support::worker::Worker;
 
 /// Waits until exactly `count` waiters are queued for the lock `name`.
@@ -15,23 +15,23 @@ pub async fn wait_for_waiters(client: &Client, name: &str, count: usize) {
         let locks = client.inspect(name).await.expect("inspect locks");
         locks.first().map_or(0, |lock| lock.waiters.len())
     };
-    with_timeout("the expected number of waiters", async {
-        while waiter_count().await != count {
-            sleep(MILLI).await
-        }
-    })
-    .await;
+    let distance = async || Reverse(waiter_count().await.abs_diff(count));
+    count_reaches("the expected number of waiters", Reverse(0), distance).await;
 }
 
 /// Waits until no lock has a holder or a waiter.
 pub async fn wait_until_no_locks(client: &Client) {
     let locks = async || client.inspect("*").await.expect("inspect locks");
-    with_timeout("all locks to be released", async {
-        while !locks().await.is_empty() {
-            sleep(MILLI).await
-        }
-    })
-    .await;
+    let remaining = async || {
+        Reverse(
+            locks()
+                .await
+                .iter()
+                .map(|lock| 1 + lock.waiters.len())
+                .sum::<usize>(),
+        )
+    };
+    count_reaches("all locks to be released", Reverse(0), remaining).await;
 }
 
 /// Resumes a holder that was paused until `next` acquired lock `a`. Asserts that it detects the

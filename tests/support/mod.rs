@@ -4,6 +4,9 @@
 //! with [`server`] (Redis) or [`service`] (the other backends). [`proxy`] injects network faults,
 //! [`worker`] runs lock holders in child processes, and [`fence`] checks mutual exclusion.
 //!
+//! A test that runs another program is marked `#[ignore = "needs ..."]`. It waits for an event with
+//! [`time`], and for a workload with [`progress`].
+//!
 //! These modules do not use lockwright, so they observe it independently. Helpers that need a
 //! `Client` are in `clients.rs`, which test binaries include separately.
 #![allow(dead_code, reason = "each test binary uses a subset of the fixtures")]
@@ -14,6 +17,7 @@ pub mod frames;
 pub mod logs;
 #[cfg(feature = "mysql")]
 pub mod mysql;
+pub mod progress;
 pub mod proxy;
 pub mod resp;
 pub mod sentinel;

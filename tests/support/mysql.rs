@@ -22,6 +22,13 @@ const SETTINGS: [&str; 5] = [
     "--loose-innodb-redo-log-capacity=16M",
 ];
 
+/// The initial configuration file. Tests of durability replace it.
+const NO_FLUSHES: &str = "[mysqld]
+innodb_flush_log_at_trx_commit = 2
+innodb_doublewrite = OFF
+sync_binlog = 0
+";
+
 fn mysqld() -> Option<OsString> {
     std::env::var_os("LOCKWRIGHT_MYSQLD")
 }
@@ -43,7 +50,7 @@ pub fn command(dir: &Path, port: u16, _: &[u16]) -> Command {
         command
     };
     if !dir.join("data").exists() {
-        fs::write(dir.join("my.cnf"), "").expect("write the configuration");
+        fs::write(dir.join("my.cnf"), NO_FLUSHES).expect("write the configuration");
         let sql = "SET sql_log_bin = 0;\nCREATE DATABASE IF NOT EXISTS app;\n";
         fs::write(dir.join("init.sql"), sql).expect("write the startup script");
         let output = program("mariadb-install-db")
@@ -114,7 +121,8 @@ impl Admin {
         .await;
     }
 
-    /// Sets the options that the server reads at its next start, one per line.
+    /// Sets the options that the server reads at its next start, one per line. Flushes are
+    /// then enabled, as they are by default.
     pub async fn write_configuration(&mut self, options: &str) {
         let data: String = self.get("SELECT @@datadir").await;
         fs::write(

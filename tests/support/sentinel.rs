@@ -34,7 +34,7 @@ impl Sentinel {
     /// Monitors `primary` (such as `127.0.0.1 6379`) under the name `main`. `settings` holds extra
     /// configuration lines, in which `PORT` is replaced by the Sentinel's port.
     pub fn start(primary: &str, settings: &str) -> Self {
-        let dir = tempfile::tempdir().expect("create the Sentinel directory");
+        let dir = super::server::data_dir();
         let file = dir.path().join("sentinel.conf");
         for _ in 0..20 {
             let port = free_port();

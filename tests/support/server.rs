@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::resp::Connection;
 
@@ -26,7 +26,7 @@ impl Server {
 
     /// Starts a server with extra arguments, such as `["--maxmemory", "2mb"]`.
     pub fn start_with(extra: &[&str]) -> Self {
-        let dir = tempfile::tempdir().expect("create the data directory");
+        let dir = data_dir();
         let extra: Vec<String> = extra.iter().map(|&arg| arg.to_owned()).collect();
         // Retry, because another process may bind the port before the server does.
         for _ in 0..20 {
@@ -147,16 +147,39 @@ impl Drop for Server {
 /// Sends a signal to a child process. For `STOP`, also waits until the process has stopped:
 /// delivery is asynchronous, so its threads can keep running briefly on a busy machine.
 pub fn signal(pid: u32, name: &str) {
-    let status = Command::new("kill")
-        .arg(format!("-{name}"))
-        .arg(pid.to_string())
-        .status();
-    assert!(status.expect("kill runs").success());
+    let signal = match name {
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "QUIT" => Signal::QUIT,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        "TSTP" => Signal::TSTP,
+        "USR1" => Signal::USR1,
+        "USR2" => Signal::USR2,
+        _ => panic!("unknown signal {name}"),
+    };
+    let pid = Pid::from_raw(pid.cast_signed()).expect("positive pid");
+    kill_process(pid, signal).expect("send the signal");
     if name == "STOP" {
-        let child = WaitId::Pid(Pid::from_raw(pid.cast_signed()).expect("positive pid"));
-        waitid(child, WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT)
-            .expect("wait for the child to stop");
+        waitid(
+            WaitId::Pid(pid),
+            WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT,
+        )
+        .expect("wait for the child to stop");
     }
+}
+
+/// Creates a server's directory, in memory if there is room, so that a busy disk cannot stall it.
+/// A container's `/dev/shm` is often only 64 MiB.
+pub fn data_dir() -> tempfile::TempDir {
+    const ROOM: u64 = 2 << 30;
+    rustix::fs::statvfs("/dev/shm")
+        .ok()
+        .filter(|memory| memory.f_bavail * memory.f_frsize >= ROOM)
+        .and_then(|_| tempfile::tempdir_in("/dev/shm").ok())
+        .unwrap_or_else(|| tempfile::tempdir().expect("create the data directory"))
 }
 
 /// Returns a loopback port that is currently unused.

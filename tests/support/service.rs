@@ -1,4 +1,7 @@
 //! Real servers for the PostgreSQL, MySQL, etcd, ZooKeeper and Redisson backends.
+//!
+//! They do not flush to disk. Their writes still survive a killed process, which is the only crash
+//! that tests cause.
 
 use std::borrow::Borrow;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -8,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::geteuid;
 
-use super::server::{free_port, signal, until_ready};
+use super::server::{data_dir, free_port, signal, until_ready};
 
 /// The uid of `nobody`. PostgreSQL and PgBouncer refuse to run as root.
 const NOBODY_UID: u32 = 65534;
@@ -148,9 +151,7 @@ impl Service {
 
     /// First writes `files`, given as relative path and content, to the server's directory.
     fn start_with_files(kind: &'static Kind, peer_ports: Vec<u16>, files: &[(&str, &str)]) -> Self {
-        // Prefer tmpfs, because etcd syncs to disk on every write.
-        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        let dir = dir.expect("create the data directory");
+        let dir = data_dir();
         for (name, content) in files {
             let path = dir.path().join(name);
             std::fs::create_dir_all(path.with_file_name(""))
@@ -312,7 +313,7 @@ fn redis(_: &Path, port: u16, _: &[u16]) -> Command {
         "--appendonly",
         "yes",
     ]);
-    command.args(["--logfile", "/dev/stderr"]);
+    command.args(["--appendfsync", "no", "--logfile", "/dev/stderr"]);
     command
 }
 
@@ -333,7 +334,9 @@ fn etcd(dir: &Path, port: u16, peers: &[u16]) -> Command {
         url(port)
     };
     let mut command = Command::new("etcd");
-    command.arg("--data-dir=data").args(flags.lines());
+    command
+        .args(["--data-dir=data", "--unsafe-no-fsync"])
+        .args(flags.lines());
     for (flag, default) in [
         ("--name=", name(*own)),
         ("--initial-cluster=", all.join(",")),
@@ -377,7 +380,7 @@ pub fn zookeeper_shell(port: u16, commands: &[impl Borrow<str>]) -> String {
 fn zookeeper(dir: &Path, port: u16, peers: &[u16]) -> Command {
     let mut settings = format!(
         "dataDir=data\nclientPortAddress=127.0.0.1\nclientPort={port}\ntickTime=500\nmaxSessionTimeout=40000\n\
-         maxClientCnxns=0\nadmin.enableServer=false\ninitLimit=20\nsyncLimit=4\n"
+         maxClientCnxns=0\nadmin.enableServer=false\ninitLimit=20\nsyncLimit=4\nforceSync=no\n"
     );
     settings += &std::fs::read_to_string(dir.join("extra")).unwrap_or_default();
     if let [own, all @ ..] = peers {

@@ -1,4 +1,6 @@
 //! Bounded waits, so that tests wait for events instead of sleeping.
+//!
+//! These are for a single event. To wait for many steps, use [`super::progress`].
 
 use std::time::Duration;
 

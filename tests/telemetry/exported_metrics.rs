@@ -11,6 +11,7 @@ use crate::{MILLI, Result, SECOND};
 
 /// The files in `deploy/` must use exactly the metric names that the library exports.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn exported_metrics_match_the_dashboard_and_alerts() -> Result {
     let server = Server::start();
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();

@@ -14,6 +14,7 @@ fn lines_since(from: usize) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn wait_and_hold_spans_are_children_of_the_caller() -> Result {
     let server = Server::start();
     let _collecting = logs::collect();
@@ -38,6 +39,7 @@ async fn wait_and_hold_spans_are_children_of_the_caller() -> Result {
 
 /// The output must also contain no password or owner ID.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn normal_operation_logs_only_at_debug_level() -> Result {
     let server = Server::start_with(&["--requirepass", "sesame"]);
     let _collecting = logs::collect();
@@ -70,6 +72,7 @@ async fn normal_operation_logs_only_at_debug_level() -> Result {
 
 /// Exactly one event is logged, whichever code path detects the loss.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn lost_lock_is_logged_once_with_name_token_and_reason() -> Result {
     let server = Server::start();
     let _collecting = logs::collect();
@@ -136,6 +139,7 @@ async fn lost_lock_is_logged_once_with_name_token_and_reason() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn keep_for_warns_only_when_it_clamps() -> Result {
     let server = Server::start();
     let _collecting = logs::collect();

@@ -4,6 +4,7 @@ use crate::Result;
 
 /// Dashboard queries are wrapped in recording rules so that `promtool` can validate them.
 #[test]
+#[ignore = "needs promtool"]
 fn promtool_accepts_the_dashboard_and_alerts() -> Result {
     let queries = include_str!("../../deploy/grafana.json")
         .split("\"expr\": ")

@@ -78,6 +78,7 @@ fn waiting_for_another_thread_does_not_warn() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
 async fn slow_reentrant_acquire_does_not_warn() -> Result {
     let _collecting = logs::collect();
     let server = Server::start();

@@ -23,6 +23,7 @@ const DUMP_STATE: &str = "
         .. ' queue: ' .. table.concat(redis.call('LRANGE', KEYS[2], 0, -1), ', ')";
 
 #[test]
+#[ignore = "needs Redis"]
 fn replies_messages_and_state_are_identical() {
     let seed = seeds(1).start;
     println!("LOCKWRIGHT_SEED={seed}");

@@ -13,6 +13,7 @@ fn connect(server: &Service) -> Result<Etcd, ConnectError> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn delayed_requests_do_not_restore_a_deleted_node() -> anyhow::Result<()> {
     let server = Service::etcd();
     let etcd = connect(&server)?;
@@ -43,6 +44,7 @@ async fn delayed_requests_do_not_restore_a_deleted_node() -> anyhow::Result<()> 
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn rebind_from_an_outdated_read_changes_nothing() -> anyhow::Result<()> {
     let server = Service::etcd();
     let etcd = connect(&server)?;
@@ -76,6 +78,7 @@ async fn rebind_from_an_outdated_read_changes_nothing() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn late_keep_alive_does_not_extend_the_session() -> anyhow::Result<()> {
     let server = Service::etcd();
     let etcd = connect(&server)?;
@@ -95,6 +98,7 @@ async fn late_keep_alive_does_not_extend_the_session() -> anyhow::Result<()> {
 
 /// The leader answers a keep-alive on its own, even if the others may have elected a successor.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn keep_alive_without_a_quorum_does_not_extend_the_session() -> anyhow::Result<()> {
     let members = Service::etcd_cluster();
     let is_leader = |member: &&Service| {

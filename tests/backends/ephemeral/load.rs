@@ -7,6 +7,7 @@ use lockwright::{Client, Lock, Owner};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::support::progress::count_reaches;
 use crate::support::time::{TEST_TIMEOUT, with_timeout};
 use crate::{MILLI, Result};
 
@@ -91,18 +92,16 @@ pub async fn assert_idle_waiters_are_quiet(
     }
     let total = waiters.len();
     let spawned_at = Instant::now();
+    let queued = async || {
+        let locks = holder.inspect("*").await.expect("inspect locks");
+        locks.iter().map(|lock| lock.waiters.len()).sum::<usize>()
+    };
+    tokio::select! {
+        () = count_reaches("all waiters", total, queued) => {}
+        finished = waiters.join_next() => panic!("a waiter stopped waiting: {finished:?}"),
+    }
+    println!("{total} waiters queued after {:.1?}", spawned_at.elapsed());
     let settle = async {
-        while holder
-            .inspect("*")
-            .await?
-            .iter()
-            .map(|lock| lock.waiters.len())
-            .sum::<usize>()
-            < total
-        {
-            sleep(500 * MILLI).await;
-        }
-        println!("{total} waiters queued after {:.1?}", spawned_at.elapsed());
         let mut idle_windows = 0;
         while idle_windows < CONSECUTIVE_IDLE_WINDOWS {
             let (started, before) = (Instant::now(), requests()?);

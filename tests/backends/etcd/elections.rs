@@ -41,6 +41,7 @@ fn elect_another_leader(members: &[Service]) -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn hold_survives_the_revocation_of_its_earlier_lease() -> Result {
     let members = Service::etcd_cluster();
     let server = &members[0];
@@ -74,6 +75,7 @@ async fn hold_survives_the_revocation_of_its_earlier_lease() -> Result {
 
 /// Go's `RWMutex` would overlook a predecessor that was modified after its own key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn node_ahead_of_a_go_rw_mutex_is_not_modified() -> Result {
     let members = Service::etcd_cluster();
     let server = &members[0];

@@ -8,16 +8,26 @@ use lockwright::Client;
 use super::{metric, run};
 use crate::Result;
 use crate::ephemeral::security::assert_refused;
+use crate::support::progress::Progress;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn full_server_refuses_locks_until_it_is_compacted() -> Result {
     let server = Service::etcd_with(&["--quota-backend-bytes=300000"]);
     let client = Client::connect(server.url()).await?;
     let guard = client.lock("a").await?;
-    let fill = async { while client.fenced("v").set(1, &"x".repeat(20_000)).await.is_ok() {} };
-    with_timeout("the quota to be reached", fill).await;
+    let (value, progress) = ("x".repeat(20_000), Progress::default());
+    let fill = async {
+        for _ in 0..10_000 {
+            if client.fenced("v").set(1, &value).await.is_err() {
+                break;
+            }
+            progress.advance();
+        }
+    };
+    progress.watch(fill).await;
     assert_refused(client.lock("b").await, "alarm disarm");
     #[cfg(feature = "cli")]
     crate::ephemeral::assert_diagnosis(
@@ -39,6 +49,7 @@ async fn full_server_refuses_locks_until_it_is_compacted() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn oversized_value_is_refused() -> Result {
     let server = Service::etcd();
     let client = Client::connect(server.url()).await?;
@@ -53,6 +64,7 @@ async fn oversized_value_is_refused() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn large_values_below_a_lock_are_read_only_once() -> Result {
     const VALUE_BYTES: usize = 1_000_000;
     let server = Service::etcd();
@@ -82,6 +94,7 @@ async fn large_values_below_a_lock_are_read_only_once() -> Result {
 /// Go's mutex waits for every older key below its name. Released clients expect a value at
 /// `<name>:fenced`, so it cannot move, and the docs recommend these names instead.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn values_beside_a_lock_do_not_block_etcdctl() -> Result {
     let server = Service::etcd();
     let client = Client::connect(server.url()).await?;
@@ -101,6 +114,7 @@ async fn values_beside_a_lock_do_not_block_etcdctl() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn restart_does_not_stretch_keep_for() -> Result {
     const KEEP: Duration = Duration::from_secs(4);
     let mut server = Service::etcd();
@@ -118,6 +132,7 @@ async fn restart_does_not_stretch_keep_for() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn skewed_clock_does_not_end_a_kept_hold() -> Result {
     const HOUR: Duration = Duration::from_secs(3600);
     let server = Service::etcd();
@@ -148,6 +163,7 @@ async fn skewed_clock_does_not_end_a_kept_hold() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn revoked_session_is_replaced_before_its_next_renewal() -> Result {
     let server = Service::etcd();
     let client = Client::connect(server.url())

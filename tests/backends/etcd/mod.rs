@@ -63,8 +63,8 @@ fn metric(server: &Service, name: &str) -> Result<u64> {
 
 #[test]
 #[ignore = "long: run by scripts/nightly services"]
-fn survives_faults() -> Result {
-    run_fault_scenarios("etcd::survives_faults", Service::etcd)
+fn survives_faults_nightly() -> Result {
+    run_fault_scenarios("etcd::survives_faults_nightly", Service::etcd)
 }
 
 /// Both use the same keys, so exclusion and handoff work in both directions.
@@ -123,7 +123,7 @@ async fn shares_locks_with_etcdctl() -> Result {
 /// One of three members is killed or paused, or leadership moves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn survives_one_member_failing() -> Result {
+async fn survives_one_member_failing_nightly() -> Result {
     let mut members = tokio::task::spawn_blocking(Service::etcd_cluster).await?;
     let url = Service::url_of(&members);
     for fault in ["kill", "stop", "move"].iter().cycle().take(6) {
@@ -166,12 +166,14 @@ async fn survives_one_member_failing() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn unclaimed_grant_is_released() -> Result {
     assert_unclaimed_grant_is_released(Service::etcd()).await
 }
 
 /// Some of these futures start a renewal of the session lease that all locks depend on.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn unpolled_future_does_not_block_lease_renewal() -> Result {
     let server = Service::etcd();
     let client = Client::connect(server.url()).lease(LEASE).await?;
@@ -187,6 +189,7 @@ async fn unpolled_future_does_not_block_lease_renewal() -> Result {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn hold_outlives_the_acquiring_runtime() -> Result {
     assert_hold_outlives_acquiring_runtime(&Service::etcd())
 }
@@ -194,6 +197,7 @@ fn hold_outlives_the_acquiring_runtime() -> Result {
 /// The previous release may still be in flight. That must not be mistaken for re-entry, which etcd
 /// does not support.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn owner_can_reacquire_after_drop() -> Result {
     let server = Service::etcd();
     let (client, owner) = (

@@ -17,6 +17,7 @@ use crate::support::service::Service;
 use crate::{MILLI, Result};
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn foreign_keys_are_not_lock_state() -> Result {
     let server = Service::etcd();
     let lease = grant_lease(&server)?;
@@ -40,6 +41,7 @@ async fn foreign_keys_are_not_lock_state() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn go_keys_belong_to_exactly_one_lock() -> Result {
     let server = Service::etcd();
     let lease = grant_lease(&server)?;
@@ -55,6 +57,7 @@ async fn go_keys_belong_to_exactly_one_lock() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn foreign_value_is_not_overwritten() -> Result {
     let server = Service::etcd();
     let lease = grant_lease(&server)?;
@@ -74,11 +77,13 @@ async fn foreign_value_is_not_overwritten() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn suspended_acquire_leaves_no_node() -> Result {
     assert_suspended_acquire_leaves_no_node(&Service::etcd().url()).await
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn suspended_keep_for_succeeds_only_if_the_hold_is_kept() -> Result {
     let server = Service::etcd();
     let client = Client::connect(server.url()).lease(LEASE).await?;
@@ -103,6 +108,7 @@ async fn suspended_keep_for_succeeds_only_if_the_hold_is_kept() -> Result {
 
 /// With this lease, the client takes 10 s to abandon the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn keep_for_survives_a_hung_member() -> Result {
     let server = Service::etcd();
     let proxy = Proxy::to(server.port());
@@ -115,6 +121,7 @@ async fn keep_for_survives_a_hung_member() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn unresponsive_waiter_expires_after_one_lease() -> Result {
     let server = Service::etcd();
     assert_unresponsive_waiter_expires("etcd", server.port(), || {
@@ -131,6 +138,7 @@ async fn unresponsive_waiter_expires_after_one_lease() -> Result {
 
 /// Follows the recovery procedure in `docs/backends/etcd.md`.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn advancing_the_revision_restores_token_order() -> Result {
     let (original, wiped) = (Service::etcd(), Service::etcd());
     let mut highest = 0;

@@ -41,6 +41,7 @@ fn url(port: u16, credentials: &str, namespace: &str) -> String {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn mutual_tls() -> Result {
     let authority = CertificateAuthority::new();
     let flag = |name, file| format!("--{name}={}", authority.path(file).display());
@@ -54,6 +55,7 @@ async fn mutual_tls() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn role_limited_to_the_namespace_is_enough() -> Result {
     let server = Service::etcd_with(&[FAST_HASH]);
     let url = |credentials, namespace| url(server.port(), credentials, namespace);
@@ -92,6 +94,7 @@ async fn role_limited_to_the_namespace_is_enough() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn hold_survives_a_password_rotation() -> Result {
     let server = Service::etcd_with(&[FAST_HASH]);
     enable_authentication(&server)?;
@@ -128,6 +131,7 @@ async fn hold_survives_a_password_rotation() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn expired_token_is_replaced_on_the_same_connection() -> Result {
     let keys = CertificateAuthority::new();
     let jwt = format!(

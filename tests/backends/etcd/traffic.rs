@@ -18,20 +18,21 @@ fn requests(server: &Service) -> Result<u64> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn follows_the_connection_policy() -> Result {
     assert_follows_the_policy(&Service::etcd()).await
 }
 
 #[tokio::test]
 #[ignore = "long: run by scripts/nightly services"]
-async fn survives_half_a_lease_offline() -> Result {
+async fn survives_half_a_lease_offline_nightly() -> Result {
     assert_survives_half_a_lease_offline(&Service::etcd()).await
 }
 
 /// etcd disconnects a client after a few HTTP/2 pings that are less than 5 s apart.
 #[tokio::test]
 #[ignore = "long: run by scripts/nightly services"]
-async fn idle_holder_stays_connected() -> Result {
+async fn idle_holder_stays_connected_nightly() -> Result {
     let server = Service::etcd();
     let proxy = Proxy::to(server.port());
     let client = Client::connect(server.url_at(proxy.port()))
@@ -46,6 +47,7 @@ async fn idle_holder_stays_connected() -> Result {
 
 /// Go's `Mutex` sends one transaction and one deletion.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn uncontended_lock_costs_as_much_as_the_go_mutex() -> Result {
     let server = Service::etcd();
     let client = Client::connect(server.url()).await?;
@@ -54,6 +56,7 @@ async fn uncontended_lock_costs_as_much_as_the_go_mutex() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn idle_waiters_are_quiet() -> Result {
     let server = Service::etcd();
     assert_idle_waiters_are_quiet(&server.url(), &Target::ALL, 100, || requests(&server)).await
@@ -61,7 +64,7 @@ async fn idle_waiters_are_quiet() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn thousands_of_idle_waiters_are_quiet() -> Result {
+async fn thousands_of_idle_waiters_are_quiet_nightly() -> Result {
     for target in Target::ALL {
         let server = Service::etcd();
         assert_idle_waiters_are_quiet(&server.url(), &[target], 5000, || requests(&server)).await?;

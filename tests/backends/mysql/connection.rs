@@ -15,6 +15,7 @@ use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn follows_the_connection_policy() -> Result {
     let server = Service::mysql();
     let mut admin = Admin::connect(&server).await;

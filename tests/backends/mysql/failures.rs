@@ -8,6 +8,7 @@ use crate::support::mysql::Admin;
 use crate::support::service::Service;
 
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn oversized_owner_fails_only_its_own_request() -> Result {
     let server = Service::mysql();
     let mut admin = Admin::connect(&server).await;
@@ -38,6 +39,7 @@ async fn oversized_owner_fails_only_its_own_request() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn locks_work_while_sweeps_fail() -> Result {
     let server = Service::mysql();
     let mut admin = Admin::connect(&server).await;
@@ -60,6 +62,7 @@ async fn locks_work_while_sweeps_fail() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn locks_work_while_an_expired_hold_cannot_be_removed() -> Result {
     let server = Service::mysql();
     let mut admin = Admin::connect(&server).await;
@@ -110,6 +113,7 @@ async fn locks_work_while_an_expired_hold_cannot_be_removed() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn expiry_resumes_after_one_failure() -> Result {
     let server = Service::mysql();
     Client::connect(server.url()).await?.close().await;

@@ -18,8 +18,8 @@ use crate::support::time::with_timeout;
 
 #[test]
 #[ignore = "long: run by scripts/nightly services"]
-fn survives_faults() -> Result {
-    run_fault_scenarios("mysql::survives_faults", Service::mysql)
+fn survives_faults_nightly() -> Result {
+    run_fault_scenarios("mysql::survives_faults_nightly", Service::mysql)
 }
 
 fn url(server: &Service, credentials: &str, database: &str) -> String {

@@ -15,6 +15,7 @@ use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn requests_and_delays_are_bounded() -> Result {
     let server = Service::mysql();
     let mut admin = Admin::connect(&server).await;
@@ -25,7 +26,7 @@ async fn requests_and_delays_are_bounded() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn thousands_of_idle_waiters_share_one_poll() -> Result {
+async fn thousands_of_idle_waiters_share_one_poll_nightly() -> Result {
     for names in [1, 5000] {
         idle_waiters_share_one_poll(&Service::mysql(), 5000, names).await?;
     }

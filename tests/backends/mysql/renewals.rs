@@ -13,6 +13,7 @@ use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn polls_on_a_slow_link_lose_no_lease() -> Result {
     const LEASE: Duration = Duration::from_secs(2);
     let server = Service::mysql();
@@ -29,6 +30,7 @@ async fn polls_on_a_slow_link_lose_no_lease() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn backlog_of_renewals_does_not_starve_other_requests() -> Result {
     let server = Service::mysql();
     let link = SlowLink::to(server.port());
@@ -51,11 +53,13 @@ async fn backlog_of_renewals_does_not_starve_other_requests() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn unanswered_large_write_loses_no_lease() -> Result {
     assert_lock_survives_dropped_writes(&"x".repeat(4_000_000), 1).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn write_that_keeps_timing_out_does_not_starve_renewals() -> Result {
     assert_lock_survives_dropped_writes("value", 7).await
 }

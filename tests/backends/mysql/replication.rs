@@ -29,6 +29,7 @@ async fn start_with_binary_log() -> Service {
 /// On MariaDB, one session waits for the replica on behalf of its whole commit group. Interrupting
 /// it would acknowledge the grants of the other sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn no_grant_is_acknowledged_without_a_replica() -> Result {
     const CLIENTS: usize = 8;
     let server = start_with_binary_log().await;
@@ -72,6 +73,7 @@ async fn no_grant_is_acknowledged_without_a_replica() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn retries_are_replicated_and_settings_are_checked() -> Result {
     let server = start_with_binary_log().await;
     let mut admin = Admin::connect(&server).await;

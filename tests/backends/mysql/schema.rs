@@ -11,6 +11,7 @@ use crate::support::service::Service;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn is_installed_and_maintained() -> Result {
     let server = Service::mysql();
     let mut admin = Admin::connect(&server).await;
@@ -136,6 +137,9 @@ async fn doctor_reports_settings_and_permissions(server: &Service, admin: &mut A
         );
         anyhow::Ok(())
     };
+    admin
+        .execute("SET GLOBAL innodb_flush_log_at_trx_commit = 1, GLOBAL sync_binlog = 1")
+        .await;
     doctor(true, "commits are flushed to disk")?;
     // MySQL generates a certificate when it is installed.
     doctor(

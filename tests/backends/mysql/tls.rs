@@ -11,6 +11,7 @@ use crate::support::service::Service;
 use crate::support::tls::CertificateAuthority;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn options_are_enforced_and_certificates_rotate() -> Result {
     let mut server = Service::mysql();
     let (authority, other) = (CertificateAuthority::new(), CertificateAuthority::new());

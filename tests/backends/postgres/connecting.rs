@@ -6,10 +6,12 @@ use lockwright::{Client, ConnectError};
 
 use super::database::Database;
 use crate::Result;
+use crate::support::progress::try_join_steadily;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn libpq_options_work_on_a_server_without_tls() -> Result {
     let database = Database::start().await?;
     let connect = |options| Client::connect(format!("{}?{options}", database.server.url()));
@@ -71,6 +73,7 @@ async fn invalid_and_contradictory_options_are_rejected() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn permanent_errors_are_not_retried() -> Result {
     let mut database = Database::start().await?;
     database
@@ -100,6 +103,7 @@ async fn permanent_errors_are_not_retried() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn primary_is_found_behind_hung_hosts_and_a_standby() -> Result {
     let primary = Service::postgres();
     let standby = Service::postgres_standby(primary.port());
@@ -111,7 +115,7 @@ async fn primary_is_found_behind_hung_hosts_and_a_standby() -> Result {
         primary.port()
     );
     let clients = (0..10).map(async |_| Client::connect(&url).await);
-    for client in with_timeout("all clients", futures_util::future::try_join_all(clients)).await? {
+    for client in try_join_steadily(clients).await? {
         client.lock("a").await?.unlock().await?;
     }
     Ok(())
@@ -119,6 +123,7 @@ async fn primary_is_found_behind_hung_hosts_and_a_standby() -> Result {
 
 /// A planned switchover can make the old primary read-only without closing its sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn client_leaves_a_server_that_becomes_read_only() -> Result {
     let (old, new) = (Database::start().await?, Database::start().await?);
     set_read_only(&new, "on").await?;

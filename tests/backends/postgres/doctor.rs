@@ -8,6 +8,7 @@ use crate::support::service::Service;
 use crate::support::time::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn doctor_reports_unsafe_settings_to_an_unprivileged_role() -> Result {
     let database = Database::with_v1().await?;
     let assert_report = async |code, findings: &[&str]| {

@@ -21,6 +21,7 @@ const DRAIN_COMMIT_MODES: &str = "WITH drained AS (DELETE FROM commits RETURNING
     SELECT string_agg(DISTINCT mode, ' ' ORDER BY mode) FROM drained";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn commit_mode_is_raised_but_never_lowered() -> Result {
     let database = Database::with_v1().await?;
     database.execute(RECORD_COMMIT_MODES).await?;
@@ -61,6 +62,7 @@ async fn assert_commit_modes(database: &Database) -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn handoff_from_a_v1_client_survives_a_crash() -> Result {
     let database = Database::with_v1().await?;
     database.client().await?;
@@ -68,6 +70,7 @@ async fn handoff_from_a_v1_client_survives_a_crash() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn handoff_on_a_v1_schema_survives_a_crash() -> Result {
     assert_handoff_survives_a_crash(Database::with_v1().await?).await
 }

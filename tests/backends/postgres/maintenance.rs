@@ -9,6 +9,7 @@ use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn expired_rows_are_swept_unless_fenced() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;
@@ -46,6 +47,7 @@ async fn expired_rows_are_swept_unless_fenced() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn inspect_shows_a_holder_until_its_fenced_transaction_ends() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;
@@ -73,6 +75,7 @@ async fn inspect_shows_a_holder_until_its_fenced_transaction_ends() -> Result {
 
 /// The lease is so long that no renewal can reveal the waiter or the forced release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn holder_behind_a_pooler_notices_waiters_and_forced_releases() -> Result {
     let database = Database::start().await?;
     let pool = Service::pgbouncer(&database.server);

@@ -30,13 +30,14 @@ use crate::{MILLI, Result};
 
 #[test]
 #[ignore = "long: run by scripts/nightly services"]
-fn survives_faults() -> Result {
-    run_fault_scenarios("postgres::survives_faults", Service::postgres)
+fn survives_faults_nightly() -> Result {
+    run_fault_scenarios("postgres::survives_faults_nightly", Service::postgres)
 }
 
 /// The next holder waits for a fenced transaction even if the lock was lost. A transaction that
 /// runs the fence after the loss fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn fenced_transaction_cannot_commit_after_handoff() -> Result {
     use tokio_postgres::{IsolationLevel, NoTls};
     let server = Service::postgres();
@@ -101,6 +102,7 @@ async fn fenced_transaction_cannot_commit_after_handoff() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn fenced_hold_is_not_handed_off_locally() -> Result {
     let database = database::Database::start().await?;
     let client = database.client().await?;
@@ -122,6 +124,7 @@ async fn fenced_hold_is_not_handed_off_locally() -> Result {
 
 /// A replacement server could admit a writer without notifying this reader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn cached_value_expires_when_the_server_is_unresponsive() -> Result {
     let server = Service::postgres();
     let proxy = Proxy::to(server.port());
@@ -143,6 +146,7 @@ async fn cached_value_expires_when_the_server_is_unresponsive() -> Result {
 
 /// Transaction pooling does not deliver notifications, so waiters fall back to polling.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn works_behind_pgbouncer() -> Result {
     let server = Service::postgres();
     let pool = Service::pgbouncer(&server);
@@ -165,6 +169,7 @@ async fn works_behind_pgbouncer() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn resume_waits_for_a_fenced_transaction() -> Result {
     let database = database::Database::start().await?;
     let client = database.client().await?;
@@ -184,6 +189,7 @@ async fn resume_waits_for_a_fenced_transaction() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn overtaken_fenced_write_is_not_a_loss() -> Result {
     let database = database::Database::start().await?;
     let value = database.client().await?.fenced("a");
@@ -197,6 +203,7 @@ async fn overtaken_fenced_write_is_not_a_loss() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn v1_schema_refuses_to_detach() -> Result {
     let database = database::Database::with_v1().await?;
     let guard = database.unprivileged_client().await?.lock("a").await?;

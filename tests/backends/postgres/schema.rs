@@ -8,6 +8,7 @@ use crate::clients::wait_for_waiters;
 use crate::support::time::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn concurrent_clients_upgrade_v1_under_live_locks() -> Result {
     assert_upgrade_preserves_locks(async |database| {
         try_join_all((0..4).map(|_| database.client())).await?;
@@ -17,6 +18,7 @@ async fn concurrent_clients_upgrade_v1_under_live_locks() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn documented_manual_upgrade_works_and_can_be_repeated() -> Result {
     let command = r#"cat sql/lock/*.v2.sql sql/upgrade.v2.sql |
         psql "$DATABASE_URL" -X --single-transaction -v ON_ERROR_STOP=1 -f -"#;
@@ -68,6 +70,7 @@ async fn assert_upgrade_preserves_locks(upgrade: impl AsyncFnOnce(&Database) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn role_without_ddl_rights_is_told_how_to_install() -> Result {
     let database = Database::start().await?;
     let error = database
@@ -95,6 +98,7 @@ async fn role_without_ddl_rights_is_told_how_to_install() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn foreign_tables_are_never_used_or_changed() -> Result {
     let database = Database::start().await?;
     database.execute("CREATE SCHEMA lockwright").await?;
@@ -132,6 +136,7 @@ async fn foreign_tables_are_never_used_or_changed() -> Result {
 
 /// `ON ALL FUNCTIONS`, which is enough for version 1, does not cover procedures.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn v1_grants_are_enough_for_a_role_added_after_the_upgrade() -> Result {
     let database = Database::with_v1().await?;
     database.client().await?;

@@ -24,6 +24,7 @@ async fn keep_requesting(client: &Client, duration: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn missing_standby_blocks_one_session_per_client() -> Result {
     let mut database = Database::start().await?;
     database.client().await?;
@@ -56,7 +57,7 @@ async fn missing_standby_blocks_one_session_per_client() -> Result {
 /// The locked table blocks requests, the handshake's queries, or the start of a session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn locked_tables_block_at_most_three_sessions() -> Result {
+async fn locked_tables_block_at_most_three_sessions_nightly() -> Result {
     let stalls = ["lockwright.ticket", "pg_proc", "pg_db_role_setting"].map(async |table| {
         let database = Database::start().await?;
         let client = Client::connect(database.server.url()).lease(LEASE).await?;
@@ -78,6 +79,7 @@ async fn locked_tables_block_at_most_three_sessions() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn slow_reply_does_not_cause_a_reconnect() -> Result {
     let database = Database::start().await?;
     let proxy = Proxy::to(database.server.port());
@@ -94,7 +96,7 @@ async fn slow_reply_does_not_cause_a_reconnect() -> Result {
 /// Every statement waits in the pooler's queue for about 2 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn busy_pooler_loses_no_lock() -> Result {
+async fn busy_pooler_loses_no_lock_nightly() -> Result {
     let server = Service::postgres();
     let pool = Service::pgbouncer(&server);
     let client = Client::connect(pool.url()).await?;
@@ -121,6 +123,7 @@ async fn busy_pooler_loses_no_lock() -> Result {
 
 /// With `trust` authentication and no TLS, the server sends nothing before the session stalls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn silent_startup_stall_blocks_at_most_two_sessions() -> Result {
     let database = Database::start().await?;
     database.client().await?;
@@ -143,6 +146,7 @@ async fn silent_startup_stall_blocks_at_most_two_sessions() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn stall_without_track_activities_blocks_at_most_two_sessions() -> Result {
     let database = Database::start().await?;
     let url = database.server.url() + "?options=-c%20track_activities%3Doff";
@@ -160,6 +164,7 @@ async fn stall_without_track_activities_blocks_at_most_two_sessions() -> Result 
 
 /// The abandoned connections stay open, as they can behind a load balancer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn hung_host_does_not_use_up_the_session_limit() -> Result {
     let server = Service::postgres();
     let listener = TcpListener::bind("127.0.0.1:0").await?;

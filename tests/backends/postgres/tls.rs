@@ -61,6 +61,7 @@ enum Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn tls_options_have_their_documented_meanings() -> Result {
     use Outcome::{Encrypted, Plaintext, Refused};
     let (authority, untrusted) = (CertificateAuthority::new(), CertificateAuthority::new());
@@ -130,6 +131,7 @@ async fn tls_options_have_their_documented_meanings() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn holds_survive_rotation_of_passwords_and_certificates() -> Result {
     let (old, new) = (CertificateAuthority::new(), CertificateAuthority::new());
     let mut database = start(&old).await?;
@@ -185,6 +187,7 @@ async fn holds_survive_rotation_of_passwords_and_certificates() -> Result {
 
 /// A plaintext retry would expose the password and, if it succeeded, the whole session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn errors_unrelated_to_tls_cause_no_plaintext_fallback() -> Result {
     let mut database = start(&CertificateAuthority::new()).await?;
     database.client().await?;
@@ -224,6 +227,7 @@ async fn errors_unrelated_to_tls_cause_no_plaintext_fallback() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn connection_lost_after_the_handshake_causes_no_plaintext_fallback() -> Result {
     let database = start(&CertificateAuthority::new()).await?;
     let proxy = Proxy::to(database.server.port());
@@ -248,6 +252,7 @@ async fn connection_lost_after_the_handshake_causes_no_plaintext_fallback() -> R
 
 #[cfg(feature = "cli")]
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn doctor_reports_an_unverified_server() -> Result {
     let authority = CertificateAuthority::new();
     let database = start(&authority).await?;

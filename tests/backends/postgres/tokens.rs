@@ -10,6 +10,7 @@ use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn tokens_rise_after_a_restore() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;
@@ -23,6 +24,7 @@ async fn tokens_rise_after_a_restore() -> Result {
 
 /// Shadows `setval` with a slow version, so that unserialized jumps would overtake each other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn concurrent_clock_jumps_never_lower_tokens() -> Result {
     let database = Database::start().await?;
     let slow_setval = "ALTER ROLE postgres SET search_path = public, pg_catalog;
@@ -47,6 +49,7 @@ async fn concurrent_clock_jumps_never_lower_tokens() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn uncommitted_grant_does_not_block_other_locks() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, LockError};
-use tokio::time::sleep;
 
 use super::database::{Database, session};
+use crate::support::progress::count_reaches;
 use crate::support::service::Service;
 use crate::{MILLI, Result};
 
@@ -25,6 +25,7 @@ const DRAIN_DURABLE_COMMITS: &str = "WITH drained AS (DELETE FROM writes RETURNI
     SELECT count(DISTINCT xid) FROM drained WHERE is_durable";
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn acquire_costs_at_most_one_durable_commit() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;
@@ -58,6 +59,7 @@ async fn acquire_costs_at_most_one_durable_commit() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn grant_is_durable_in_a_batch_with_releases() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;
@@ -72,6 +74,7 @@ async fn grant_is_durable_in_a_batch_with_releases() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rejected_request_does_not_fail_its_batch() -> Result {
     let database = Database::start().await?;
     database
@@ -88,6 +91,7 @@ async fn rejected_request_does_not_fail_its_batch() -> Result {
 
 /// Half of the clients send their batches in reverse order, which must not deadlock either.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn locks_exclude_under_any_default_isolation_level() -> Result {
     let database = Database::start().await?;
     for level in ["repeatable read", "serializable"] {
@@ -141,13 +145,14 @@ async fn locks_exclude_under_any_default_isolation_level() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn rechecks_are_batched() -> Result {
     assert_rechecks_are_batched(500).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn rechecks_of_5000_waiters_are_batched() -> Result {
+async fn rechecks_of_5000_waiters_are_batched_nightly() -> Result {
     assert_rechecks_are_batched(5000).await
 }
 
@@ -164,26 +169,21 @@ async fn assert_rechecks_are_batched(waiters: i64) -> Result {
         .map(|name| tokio::spawn(client.lock(name).lock()))
         .collect();
     let wait_for = async |sql, count| {
-        tokio::time::timeout(120_000 * MILLI, async {
-            while database.value::<i64>(sql).await? < count {
-                sleep(200 * MILLI).await;
-            }
-            anyhow::Ok(())
-        })
-        .await?
+        let rows = async || database.value::<i64>(sql).await.expect(sql);
+        count_reaches(sql, count, rows).await;
     };
     wait_for(
         "SELECT count(*) FROM lockwright.ticket WHERE token IS NULL",
         waiters,
     )
-    .await?;
+    .await;
 
     database.execute(RECORD_WRITES).await?;
     wait_for(
         "SELECT count(DISTINCT (xid, ticket)) FROM writes",
         2 * waiters,
     )
-    .await?;
+    .await;
     let per_statement: i64 = database
         .value("SELECT count(DISTINCT (xid, ticket)) / count(DISTINCT xid) FROM writes")
         .await?;
@@ -198,6 +198,7 @@ async fn assert_rechecks_are_batched(waiters: i64) -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn requests_use_indexes_after_a_small_table_was_analyzed() -> Result {
     let database = Database::start().await?;
     database.client().await?;

@@ -28,6 +28,7 @@ async fn queue_dead_writers(database: &Database) -> Result<Instant> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn dead_waiters_expire_together_even_after_a_handoff() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;
@@ -41,6 +42,7 @@ async fn dead_waiters_expire_together_even_after_a_handoff() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn dead_writers_stop_blocking_readers() -> Result {
     let database = Database::start().await?;
     let (client, other) = (database.client().await?, database.client().await?);
@@ -53,6 +55,7 @@ async fn dead_writers_stop_blocking_readers() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn live_waiters_keep_their_positions() -> Result {
     let database = Database::start().await?;
     let client = Client::connect(database.server.url())
@@ -89,6 +92,7 @@ async fn queue_with_short_lease(database: &Database, version: u32, name: &str) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn dead_waiters_expire_within_a_short_lease() -> Result {
     let database = Database::start().await?;
     let (client, other) = (database.client().await?, database.client().await?);
@@ -106,6 +110,7 @@ async fn dead_waiters_expire_within_a_short_lease() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn v1_waiter_with_a_short_lease_has_time_for_two_rechecks() -> Result {
     let database = Database::start().await?;
     let _guard = database.client().await?.lock("a").await?;

@@ -12,6 +12,7 @@ use crate::support::service::Service;
 use crate::support::time::with_timeout;
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn oversized_value_is_refused_without_a_disconnect() -> Result {
     // The default limit, less the header, the path `/a%value`, two integers and the token.
     const LARGEST: usize = 0xF_FFFF - 8 - 12 - 8 - 2;
@@ -44,6 +45,7 @@ async fn oversized_value_is_refused_without_a_disconnect() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn raised_server_limit_needs_no_url_option() -> Result {
     let server = Server::with_jute_maxbuffer(2_000_000)?;
     let value = Client::connect(server.url()).await?.fenced("a");
@@ -55,6 +57,7 @@ async fn raised_server_limit_needs_no_url_option() -> Result {
 
 /// The server logs the end of a session as one record with all its paths.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ZooKeeper"]
 async fn server_restarts_after_the_fullest_session_expires() -> Result {
     let mut server = Service::zookeeper();
     let proxy = Proxy::to(server.port());
@@ -79,6 +82,7 @@ async fn server_restarts_after_the_fullest_session_expires() -> Result {
 
 /// A server that is behind the client disconnects it instead of reporting its session as expired.
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn client_recovers_after_the_server_loses_its_data() -> Result {
     let (original, wiped) = (Service::zookeeper(), Service::zookeeper());
     let proxy = Proxy::to(original.port());

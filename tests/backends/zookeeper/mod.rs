@@ -24,12 +24,13 @@ use crate::{MILLI, Result};
 
 #[test]
 #[ignore = "long: run by scripts/nightly services"]
-fn survives_faults() -> Result {
-    run_fault_scenarios("zookeeper::survives_faults", Service::zookeeper)
+fn survives_faults_nightly() -> Result {
+    run_fault_scenarios("zookeeper::survives_faults_nightly", Service::zookeeper)
 }
 
 /// Checks exclusion and handoff in both directions against a real Curator client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ZooKeeper"]
 async fn shares_locks_with_curator() -> Result {
     if let Some(config) = worker::config() {
         return run_worker(&config).await;
@@ -130,7 +131,7 @@ async fn shares_locks_with_curator() -> Result {
 /// Fails a follower (member 0), then the leader (member 2), then its successor (member 1).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn survives_one_member_failing() -> Result {
+async fn survives_one_member_failing_nightly() -> Result {
     let mut members = tokio::task::spawn_blocking(Service::zookeeper_cluster).await?;
     let url = Service::url_of(&members);
     assert_locks_survive(&url, || members[0].kill()).await?;
@@ -141,6 +142,7 @@ async fn survives_one_member_failing() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ZooKeeper"]
 async fn unclaimed_grant_is_released() -> Result {
     assert_unclaimed_grant_is_released(Service::zookeeper()).await
 }
@@ -148,7 +150,7 @@ async fn unclaimed_grant_is_released() -> Result {
 /// One of these futures starts opening the replacement session.
 #[tokio::test]
 #[ignore = "long: run by scripts/nightly services"]
-async fn unpolled_future_does_not_block_a_new_session() -> Result {
+async fn unpolled_future_does_not_block_a_new_session_nightly() -> Result {
     let server = Service::zookeeper();
     let client = Client::connect(server.url()).lease(4000 * MILLI).await?;
     server.signal("STOP");
@@ -169,6 +171,7 @@ async fn unpolled_future_does_not_block_a_new_session() -> Result {
 }
 
 #[test]
+#[ignore = "needs ZooKeeper"]
 fn hold_outlives_the_acquiring_runtime() -> Result {
     assert_hold_outlives_acquiring_runtime(&Service::zookeeper())
 }
@@ -176,7 +179,7 @@ fn hold_outlives_the_acquiring_runtime() -> Result {
 /// The first request after a session expires opens the next one, possibly from another runtime.
 #[test]
 #[ignore = "long: run by scripts/nightly services"]
-fn session_outlives_the_runtime_that_opened_it() -> Result {
+fn session_outlives_the_runtime_that_opened_it_nightly() -> Result {
     let (server, runtime) = (Service::zookeeper(), Runtime::new()?);
     let short_lived = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

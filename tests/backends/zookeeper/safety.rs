@@ -14,12 +14,14 @@ use crate::ephemeral::{
     assert_unresponsive_waiter_expires, next_token,
 };
 use crate::harness::LEASE;
+use crate::support::progress::while_rising;
 use crate::support::service::zookeeper_shell;
 use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 /// A leader cannot distinguish paused followers from followers that have elected its successor.
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn leader_without_a_quorum_confirms_nothing() -> Result {
     let members = Server::ensemble(0)?;
     eventually("a leader", || members.iter().any(Server::is_leader)).await;
@@ -45,6 +47,7 @@ async fn leader_without_a_quorum_confirms_nothing() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn sequence_overflow_preserves_exclusion_and_token_order() -> Result {
     let server = Server::near_sequence_overflow()?;
     let client = Client::connect(server.url()).await?;
@@ -62,7 +65,7 @@ async fn sequence_overflow_preserves_exclusion_and_token_order() -> Result {
         Ok(())
     };
     tokio::try_join!(
-        with_timeout("the waiters", try_join_all((0..4).map(contend))),
+        while_rising(|| last_token.get(), try_join_all((0..4).map(contend))),
         async {
             wait_for_waiters(&client, "a", 4).await;
             Ok(first.unlock().await?)
@@ -79,6 +82,7 @@ async fn sequence_overflow_preserves_exclusion_and_token_order() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn foreign_znodes_are_ignored_or_refused() -> Result {
     let server = Server::standalone()?;
     let client = Client::connect(server.url()).await?;
@@ -110,11 +114,13 @@ async fn foreign_znodes_are_ignored_or_refused() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn suspended_acquire_leaves_no_node() -> Result {
     assert_suspended_acquire_leaves_no_node(&Server::standalone()?.url()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ZooKeeper"]
 async fn unresponsive_waiter_expires_with_its_session() -> Result {
     let server = Server::standalone()?;
     assert_unresponsive_waiter_expires("zookeeper", server.port, || {
@@ -131,7 +137,7 @@ async fn unresponsive_waiter_expires_with_its_session() -> Result {
 /// Follows the recovery procedure in `docs/backends/zookeeper.md`.
 #[tokio::test]
 #[ignore = "long: run by scripts/nightly services"]
-async fn raising_the_epoch_restores_token_order() -> Result {
+async fn raising_the_epoch_restores_token_order_nightly() -> Result {
     let first_token = async |epoch| next_token(&Server::ensemble(epoch)?[0].url()).await;
     let highest = first_token(20).await?;
     assert!(first_token(0).await? < highest);

@@ -10,6 +10,7 @@ use crate::support::service::{Service, zookeeper_shell};
 
 #[cfg(feature = "tls")]
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn mutual_tls() -> Result {
     let authority = crate::support::tls::CertificateAuthority::new();
     let key_store = authority.path("store.pem");
@@ -43,6 +44,7 @@ async fn mutual_tls() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn acls_admit_only_their_identities() -> Result {
     let server =
         Service::zookeeper_with("enforce.auth.enabled=true\nenforce.auth.schemes=digest\n");
@@ -78,6 +80,7 @@ async fn acls_admit_only_their_identities() -> Result {
 
 /// The old identity is removed from the ACL before the client has the new password.
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn hold_survives_a_password_rotation() -> Result {
     let server = Service::zookeeper();
     let (rotate, password) = watch::channel("sesame");

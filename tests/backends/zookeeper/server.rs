@@ -125,7 +125,7 @@ impl Drop for Server {
 
 /// Prefers tmpfs, because ZooKeeper syncs to disk on every write.
 fn data_dir() -> Result<TempDir> {
-    Ok(tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?)
+    Ok(crate::support::server::data_dir())
 }
 
 fn java(dir: &Path) -> Command {

@@ -35,18 +35,20 @@ fn transactions(server: &Server) -> Result<u64> {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn follows_the_connection_policy() -> Result {
     assert_follows_the_policy(&Service::zookeeper()).await
 }
 
 #[tokio::test]
 #[ignore = "long: run by scripts/nightly services"]
-async fn survives_half_a_lease_offline() -> Result {
+async fn survives_half_a_lease_offline_nightly() -> Result {
     assert_survives_half_a_lease_offline(&Service::zookeeper()).await
 }
 
 /// Curator creates a node, lists its siblings and deletes it.
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn uncontended_lock_costs_as_much_as_curator() -> Result {
     let server = Server::standalone()?;
     let client = Client::connect(server.url()).await?;
@@ -59,6 +61,7 @@ async fn uncontended_lock_costs_as_much_as_curator() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn idle_waiters_are_quiet() -> Result {
     let server = Server::standalone()?;
     assert_idle_waiters_are_quiet(&server.url(), &Target::ALL, 100, || requests(&server)).await
@@ -66,7 +69,7 @@ async fn idle_waiters_are_quiet() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: run by scripts/nightly services"]
-async fn thousands_of_idle_waiters_are_quiet() -> Result {
+async fn thousands_of_idle_waiters_are_quiet_nightly() -> Result {
     for target in Target::ALL {
         let server = Server::standalone()?;
         assert_idle_waiters_are_quiet(&server.url(), &[target], 5000, || requests(&server)).await?;
@@ -75,6 +78,7 @@ async fn thousands_of_idle_waiters_are_quiet() -> Result {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper"]
 async fn hold_is_renewed_only_after_a_third_of_its_lease() -> Result {
     let server = Server::standalone()?;
     let client = Client::connect(server.url()).await?;

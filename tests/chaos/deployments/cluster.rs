@@ -90,6 +90,7 @@ impl RedisCluster {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<RedisCluster>("deployments::cluster::keeps_its_guarantees");
 }

@@ -27,6 +27,7 @@ impl Flavor for Etcd {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Consensus<Etcd>>("deployments::etcd::keeps_its_guarantees");
 }

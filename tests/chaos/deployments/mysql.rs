@@ -188,6 +188,7 @@ async fn execute(server: &Service, sql: &str) {
 }
 
 #[test]
+#[ignore = "needs MariaDB"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<MySql>("deployments::mysql::keeps_its_guarantees");
 }

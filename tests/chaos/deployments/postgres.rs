@@ -129,6 +129,7 @@ async fn execute(server: &Service, sql: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Postgres>("deployments::postgres::keeps_its_guarantees");
 }
@@ -170,7 +171,7 @@ impl Deployment for WithoutDurableHandoffs {
 #[test]
 #[ignore = "long: run by scripts/nightly mutation"]
 #[should_panic(expected = "Exclusion")]
-fn checker_detects_handoffs_that_are_not_durable() {
+fn checker_detects_handoffs_that_are_not_durable_nightly() {
     let runs = if crate::support::worker::config().is_some() {
         1
     } else {
@@ -178,7 +179,7 @@ fn checker_detects_handoffs_that_are_not_durable() {
     };
     for _ in 0..runs {
         crate::supervisor::run::<WithoutDurableHandoffs>(
-            "deployments::postgres::checker_detects_handoffs_that_are_not_durable",
+            "deployments::postgres::checker_detects_handoffs_that_are_not_durable_nightly",
         );
     }
 }

@@ -39,6 +39,7 @@ impl Deployment for Redisson {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Redisson>("deployments::redisson::keeps_its_guarantees");
 }

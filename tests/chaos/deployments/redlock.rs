@@ -74,6 +74,7 @@ async fn wait_until_voting() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Redlock>("deployments::redlock::keeps_its_guarantees");
 }

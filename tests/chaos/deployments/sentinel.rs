@@ -108,6 +108,7 @@ impl Sentinel {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Sentinel>("deployments::sentinel::keeps_its_guarantees");
 }

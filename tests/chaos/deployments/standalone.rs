@@ -61,6 +61,7 @@ impl Deployment for Standalone {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Standalone>("deployments::standalone::keeps_its_guarantees");
 }

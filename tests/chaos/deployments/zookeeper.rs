@@ -33,6 +33,7 @@ impl Flavor for ZooKeeper {
 }
 
 #[test]
+#[ignore = "needs ZooKeeper"]
 fn keeps_its_guarantees() {
     crate::supervisor::run::<Consensus<ZooKeeper>>("deployments::zookeeper::keeps_its_guarantees");
 }

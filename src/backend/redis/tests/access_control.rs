@@ -26,12 +26,14 @@ fn server_without(commands: &[&str]) -> Server {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn required_acl_is_sufficient() {
     let server = Server::start();
     assert_lock_lifecycle(&restricted_url(&server, REQUIRED_ACL)).await;
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn error_names_the_missing_permission() {
     let server = Server::start();
     for (rule, expected) in [
@@ -80,12 +82,14 @@ fn required_acl_is_documented() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn works_without_optional_commands() {
     let server = server_without(&["PING", "INFO", "CLIENT", "SELECT"]);
     assert_lock_lifecycle(&server.url()).await;
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn error_names_the_disabled_command() {
     for command in ["HELLO", "SUBSCRIBE", "PUBSUB", "SCRIPT", "EVALSHA"] {
         let server = server_without(&[command]);
@@ -97,6 +101,7 @@ async fn error_names_the_disabled_command() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn passwords_never_appear_in_errors_or_logs() {
     let _collecting = logs::collect();
     let server = Server::start_with(&["--requirepass", "sesame"]);

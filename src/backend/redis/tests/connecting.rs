@@ -12,6 +12,7 @@ use crate::support::server::Server;
 use crate::support::time::eventually;
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn selects_the_database_over_tcp_and_unix_sockets() {
     let server = Server::start();
     for url in [server.url() + "/3", server.socket_url() + "?db=3"] {
@@ -26,6 +27,7 @@ async fn selects_the_database_over_tcp_and_unix_sockets() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn warns_once_about_an_eviction_policy() {
     let _collecting = logs::collect();
     let server = Server::start_with(&["--maxmemory-policy", "allkeys-lru"]);
@@ -43,6 +45,7 @@ async fn warns_once_about_an_eviction_policy() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn idle_client_sends_one_command_every_fifteen_seconds() {
     let server = Server::start();
     let client = Client::connect(server.url()).await.unwrap();

@@ -12,6 +12,7 @@ use crate::support::server::Server;
 use crate::support::time::with_timeout;
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn request_is_sent_on_first_poll_even_without_coop_budget() {
     let server = Server::start();
     let mut client = TestClient::open(&server.url(), "a");
@@ -31,6 +32,7 @@ async fn request_is_sent_on_first_poll_even_without_coop_budget() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn failed_renewal_does_not_affect_the_rest_of_its_batch() {
     let server = Server::start();
     let client = TestClient::open(&server.url(), "a");
@@ -65,6 +67,7 @@ async fn failed_renewal_does_not_affect_the_rest_of_its_batch() {
 
 /// The lock's hash is deleted or evicted, and its queue survives.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn orphaned_queue_does_not_displace_the_new_holder() {
     let server = Server::start();
     let client = TestClient::open(&server.url(), "a");
@@ -82,6 +85,7 @@ async fn orphaned_queue_does_not_displace_the_new_holder() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn read_token_rises_after_a_failover_loses_the_latest_token() {
     let server = Server::start();
     let writer = Client::connect(server.url()).await.unwrap();
@@ -98,6 +102,7 @@ async fn read_token_rises_after_a_failover_loses_the_latest_token() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn ignores_malformed_messages_and_caps_the_handoff_lease() {
     let server = Server::start();
     let mut client = TestClient::open(&server.url(), "a");
@@ -132,6 +137,7 @@ async fn ignores_malformed_messages_and_caps_the_handoff_lease() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn names_may_contain_any_character_and_only_star_is_a_wildcard() {
     let server = Server::start();
     let client = TestClient::open(&server.url(), "a");

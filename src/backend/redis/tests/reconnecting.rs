@@ -22,6 +22,7 @@ fn assert_transient(result: Result<Reply>, expected: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn replaces_a_broken_connection() {
     let mut server = Server::start();
     let proxy = Proxy::to(server.port());
@@ -53,6 +54,7 @@ async fn replaces_a_broken_connection() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn recovers_from_a_reply_truncated_at_any_byte() {
     let server = Server::start();
     let truncate = async |command: &str, bytes: i64| {
@@ -78,6 +80,7 @@ async fn recovers_from_a_reply_truncated_at_any_byte() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn paused_busy_or_demoted_server_causes_transient_errors() {
     let server = Server::start_with(&["--lua-time-limit", "50"]);
     let mut admin = server.connection();
@@ -117,6 +120,7 @@ async fn paused_busy_or_demoted_server_causes_transient_errors() {
 
 /// A client that only reads gets no `READONLY` error, and would see stale data indefinitely.
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn health_check_detects_a_demoted_server() {
     let server = Server::start();
     let mut admin = server.connection();

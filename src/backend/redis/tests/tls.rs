@@ -42,6 +42,7 @@ fn trusting(url: String, ca: &CertificateAuthority) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn connects_by_ip_address_and_by_host_name() {
     let tls = TlsServer::start("server");
     assert_lock_lifecycle(&tls.url()).await;
@@ -49,6 +50,7 @@ async fn connects_by_ip_address_and_by_host_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reports_untrusted_server_and_missing_client_certificate() {
     let tls = TlsServer::start("server");
     let other_ca = CertificateAuthority::new();
@@ -73,6 +75,7 @@ async fn reports_untrusted_server_and_missing_client_certificate() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn tls_name_overrides_the_host() {
     let tls = TlsServer::start("other");
     let message = permanent_error(&tls.url()).await;
@@ -81,6 +84,7 @@ async fn tls_name_overrides_the_host() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn accepts_a_self_signed_certificate_only_if_pinned() {
     let tls = TlsServer::start("ca");
     assert_lock_lifecycle(&tls.url()).await;
@@ -92,6 +96,7 @@ async fn accepts_a_self_signed_certificate_only_if_pinned() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reconnects_with_rotated_certificates() {
     let mut tls = TlsServer::start("server");
     let client = TestClient::open(&tls.url(), "a");
