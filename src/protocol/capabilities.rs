@@ -19,6 +19,8 @@ pub enum Feature {
     TransactionFencing,
     /// An owner can have several holds on one lock, from any client.
     RemoteReentry,
+    /// `Operation::Assign`.
+    Assign,
     /// Requests with a lease other than the client's.
     PerLockLeases,
     /// A read/write lock does not exclude a plain lock with the same name.
@@ -65,6 +67,9 @@ impl Capabilities {
             Feature::FencedValues => "fenced values (compare fencing tokens in your own database)",
             Feature::RemoteReentry => {
                 "downgrade (keep the write lock, or release it and acquire a read lock)"
+            }
+            Feature::Assign => {
+                "changing the owner of a held lock (acquire it as that owner in the outermost caller)"
             }
             Feature::PerLockLeases => "a lease per lock (connect a second client with that lease)",
             Feature::IndependentRwLocks => "independent locks with one name (use different names)",

@@ -151,10 +151,12 @@ pub enum Operation {
     Reenter,
     /// Extends a hold to the full lease.
     Renew,
+    /// Like `Renew`, and makes the request's owner the owner of the hold.
+    Assign,
     /// Turns a hold into a kept hold, which outlives its client and expires after the lease.
     Keep,
-    /// Like `Keep`, but replies `Busy` and changes nothing if the hold's owner has another live
-    /// hold on the lock. Whoever resumed the kept hold would share the lock with that one.
+    /// Like `Keep`, but replies `Busy` and changes nothing if the hold conflicts with another live
+    /// one that is not kept. The client that resumed it would share the lock with that re-entry.
     Detach,
     /// Releases a hold or leaves the queue.
     Release,
@@ -181,6 +183,7 @@ impl Operation {
             Self::TryAcquire => "try",
             Self::Reenter => "enter",
             Self::Renew => "renew",
+            Self::Assign => "assign",
             Self::Keep | Self::Detach => "keep",
             Self::Release => "release",
             Self::Revoke => "end",

@@ -42,6 +42,7 @@ impl Operations {
             Operation::Acquire => self.acquire(request, IfBusy::Wait).await,
             Operation::TryAcquire | Operation::Reenter => self.acquire(request, IfBusy::Fail).await,
             Operation::Renew => self.renew(request).await,
+            Operation::Assign => Err(self.coordinator.capabilities().unsupported(Feature::Assign)),
             Operation::Detach | Operation::Transfer => Err(self
                 .coordinator
                 .capabilities()

@@ -59,6 +59,12 @@ impl LockState {
             Operation::TryAcquire => self.try_acquire(caller),
             Operation::Reenter => self.reenter(caller),
             Operation::Renew => self.renew(caller),
+            Operation::Assign => {
+                if let Some(hold) = self.live_hold(caller.ticket()) {
+                    hold.entry.request.owner = caller.request.owner.clone();
+                }
+                self.renew(caller)
+            }
             Operation::Detach if self.is_reentered(caller.ticket()) => Reply::Busy,
             Operation::Keep | Operation::Detach => self.keep(caller),
             Operation::Release => self.release(caller),
@@ -285,7 +291,8 @@ impl LockState {
         }
     }
 
-    /// Returns whether enough permits are free, or all holds belong to the candidate's owner.
+    /// Returns whether enough permits are free, or the candidate's owner has an exclusive hold or
+    /// all the holds.
     fn admits(&self, candidate: &Entry) -> bool {
         let Request { permits, limit, .. } = candidate.request;
         let fits = self.used_permits() + u64::from(permits) <= u64::from(self.size(limit))
@@ -294,7 +301,10 @@ impl LockState {
             && self
                 .holders()
                 .all(|holder| holder.owner() == candidate.owner());
-        fits || is_sole_owner
+        let owns_exclusively = self.holders().any(|holder| {
+            holder.owner() == candidate.owner() && holder.request.permits == ALL_PERMITS
+        });
+        fits || owns_exclusively || is_sole_owner
     }
 
     fn grant(&mut self, entry: &Entry) -> Grant {
@@ -375,14 +385,18 @@ impl LockState {
         self.holders().any(|holder| holder.owner() == owner)
     }
 
-    /// Returns whether `ticket` holds the lock beside another live hold of the same owner.
+    /// Returns whether `ticket` holds the lock beside a conflicting live hold that is not kept.
     fn is_reentered(&self, ticket: &str) -> bool {
         let live = self.holds.iter().filter(|hold| hold.is_live());
         let (own, others): (Vec<_>, Vec<_>) = live
             .map(|hold| &hold.entry)
             .partition(|holder| holder.ticket() == ticket);
-        own.first()
-            .is_some_and(|own| others.iter().any(|other| other.owner() == own.owner()))
+        let is_exclusive = |holder: &Entry| holder.request.permits == ALL_PERMITS;
+        own.first().is_some_and(|own| {
+            others.iter().any(|other| {
+                !other.client().ends_with("/kept") && (is_exclusive(own) || is_exclusive(other))
+            })
+        })
     }
 
     /// Returns the permit limit of the current holders.

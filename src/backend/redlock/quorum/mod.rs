@@ -78,6 +78,7 @@ impl Backend for Quorum {
                 acquire::acquire(members, operation, request).await
             }
             Operation::Renew => hold::renew(members, request).await,
+            Operation::Assign => Err(CAPABILITIES.unsupported(Feature::Assign)),
             Operation::Detach | Operation::Transfer => {
                 Err(CAPABILITIES.unsupported(Feature::Transfer))
             }
