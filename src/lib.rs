@@ -110,6 +110,7 @@ mod tls;
 mod url;
 
 #[cfg(test)]
+#[path = "../tests/unit/parser_properties.rs"]
 mod parser_properties;
 #[cfg(test)]
 #[path = "../tests/support/mod.rs"]

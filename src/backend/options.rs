@@ -30,22 +30,6 @@ impl BackendOptions {
     }
 }
 
-/// How a Redis deployment is organized.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Topology {
-    Standalone,
-    Sentinel,
-    Cluster,
-}
-
-/// How a Redis server is reached.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Transport {
-    Tcp,
-    Tls,
-    Unix,
-}
-
 /// Returns the error for a URL that needs a Cargo feature that is turned off.
 pub fn missing_feature(feature: &str) -> ConnectError {
     ConnectError::invalid(format!(

@@ -7,11 +7,11 @@ use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use super::Client;
-use crate::backend::{BackendKind, BackendOptions};
+use crate::backend::BackendOptions;
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::error::ConnectError;
 use crate::protocol::{Event, Feature, MAX_LEASE, MIN_LEASE, TicketInfo};
-use crate::url::{Password, Url};
+use crate::url::{BackendKind, Password, Url};
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 const DEFAULT_UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);

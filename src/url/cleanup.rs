@@ -1,6 +1,6 @@
 //! Removes what `.env` files, secret files and copying add to a URL.
 
-use crate::backend::{BackendKind, Topology, Transport};
+use super::scheme::{BackendKind, Topology, Transport};
 
 pub const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 const BYTE_ORDER_MARK: char = '\u{feff}';

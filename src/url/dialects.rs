@@ -1,7 +1,7 @@
 //! Translates the URL forms of Lettuce, fred, redis-py and the `redis` crate.
 
 use super::Url;
-use crate::backend::{BackendKind, Topology, Transport};
+use super::scheme::{BackendKind, Topology, Transport};
 use crate::error::ConnectError;
 
 pub fn translate(url: &mut Url) -> Result<(), ConnectError> {

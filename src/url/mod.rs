@@ -12,6 +12,7 @@
 
 mod cleanup;
 mod dialects;
+mod scheme;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 
 pub use cleanup::clean;
+pub use scheme::{BackendKind, Topology, Transport};
 
 use crate::duration;
 use crate::error::ConnectError;

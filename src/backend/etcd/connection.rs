@@ -28,9 +28,8 @@ use crate::backend::ephemeral::Change;
 use crate::backend::ephemeral::transport::{
     Connected, Credentials, Dialer, Liveness, Protocol, connection_lost, transport_error,
 };
-use crate::backend::options::Transport;
 use crate::protocol::{BackendError, Result};
-use crate::url::HostPort;
+use crate::url::{HostPort, Transport};
 
 const REQUEST_WINDOW: usize = 256;
 /// Smaller, because no caller waits for a watch to be set.

@@ -36,11 +36,11 @@ use super::ephemeral::{
     self, Coordinator, EnqueueError, FencedValue, Node, Queue, Session, SharedReads, TicketData,
     VersionedValue, Watch, WatchTarget, foreign_data,
 };
-use super::options::{BackendOptions, Transport};
+use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, BackendHandle, Capabilities, Check, Feature, Request, Result};
-use crate::url::{HostPort, Url};
+use crate::url::{HostPort, Transport, Url};
 
 /// The valid URL options, for error messages.
 const URL_OPTIONS: &[&str] = &[

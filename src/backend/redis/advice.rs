@@ -3,10 +3,8 @@
 //! A suggestion keeps the backend and the TLS setting of the user's URL. Another backend would not
 //! exclude the existing clients, and dropping TLS would expose the password.
 
-use crate::backend::BackendKind;
-use crate::backend::options::Transport;
 use crate::error::ConnectError;
-use crate::url::Url;
+use crate::url::{BackendKind, Transport, Url};
 
 #[derive(Clone, Copy)]
 pub struct Advice(BackendKind);

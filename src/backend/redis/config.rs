@@ -9,12 +9,12 @@ use super::advice::Advice;
 use super::polling::Polling;
 use super::token_scale::TokenScale;
 use super::voters::Voters;
-use crate::backend::options::{BackendOptions, Topology, Transport, missing_feature};
+use crate::backend::options::{BackendOptions, missing_feature};
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 #[cfg(feature = "tls")]
 use crate::tls::TlsOptions;
-use crate::url::{HostPort, Password, Url, fixed_password};
+use crate::url::{HostPort, Password, Topology, Transport, Url, fixed_password};
 
 /// How long a server may go without replying, not counting latency, before it counts as
 /// unavailable. The connection policy decides when its socket is closed.

@@ -57,13 +57,13 @@ use self::polling::Polling;
 use self::router::Router;
 use self::scripts::{Route, ScriptCall};
 use self::token_scale::TokenScale;
-use super::options::{BackendOptions, Topology, Transport};
+use super::options::BackendOptions;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Event, Feature, FencedWrite, LockInfo,
     Operation, Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, codec,
 };
-use crate::url::Url;
+use crate::url::{Topology, Transport, Url};
 
 const CAPABILITIES: Capabilities = Capabilities {
     name: "Redis",

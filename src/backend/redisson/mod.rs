@@ -19,7 +19,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use self::acl::with_redisson_rules;
 use self::keys::{CLIENT_CHANNEL_PREFIX, Keys, WaiterChannels};
 use self::subscriptions::{Subscriptions, Waiter};
-use super::options::{BackendOptions, Topology, Transport};
+use super::options::BackendOptions;
 use super::redis::config::ServerConfig;
 use super::redis::connection::{Connection, ConnectionEvent, Listener};
 use super::redis::error::explain_foreign_data;
@@ -30,7 +30,7 @@ use crate::protocol::{
     Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, codec,
 };
 use crate::runtime;
-use crate::url::Url;
+use crate::url::{Topology, Transport, Url};
 
 const CAPABILITIES: Capabilities = Capabilities {
     name: "Redisson",

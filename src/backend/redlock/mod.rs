@@ -14,12 +14,12 @@ mod quorum;
 use std::sync::Arc;
 
 use self::quorum::Quorum;
-use super::options::{BackendOptions, Transport};
+use super::options::BackendOptions;
 use super::redis::RedisBackend;
 use super::redis::config::{Address, DEFAULT_PORT, ServerConfig};
 use crate::error::ConnectError;
 use crate::protocol::BackendHandle;
-use crate::url::Url;
+use crate::url::{Transport, Url};
 
 const MIN_SERVERS: usize = 3;
 

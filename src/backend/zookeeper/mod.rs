@@ -25,11 +25,11 @@ use super::ephemeral::{
     self, Coordinator, EnqueueError, FencedValue, Node, Queue, Session, VersionedValue, Watch,
     WatchTarget, foreign_data,
 };
-use super::options::{BackendOptions, Transport};
+use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{BackendHandle, Capabilities, Check, Feature, Request, Result};
-use crate::url::{HostPort, Url};
+use crate::url::{HostPort, Transport, Url};
 
 /// The valid URL options, for error messages.
 const URL_OPTIONS: &[&str] = &[

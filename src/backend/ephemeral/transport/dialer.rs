@@ -12,12 +12,12 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::backend::net::{self, LastAddress};
-use crate::backend::options::{BackendOptions, Transport};
+use crate::backend::options::BackendOptions;
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, Result};
 #[cfg(feature = "tls")]
 use crate::tls::TlsOptions;
-use crate::url::{HostPort, Password, Url};
+use crate::url::{HostPort, Password, Transport, Url};
 
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
-use crate::backend::{BackendKind, BackendOptions};
+use crate::backend::BackendOptions;
 use crate::protocol::Operation::{self, Acquire, Release, Renew, Revoke, TryAcquire};
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Event, FencedWrite, Kind, Reply, Request, Result,
 };
 use crate::support::time::with_timeout;
-use crate::url::Url;
+use crate::url::{BackendKind, Url};
 
 pub const LEASE: Duration = Duration::from_secs(30);
 pub const FIRST_IN_QUEUE: Result<Reply> = Ok(Reply::Queued { position: 0 });

@@ -1,9 +1,9 @@
 //! Parsing Redis URLs.
 
+use crate::backend::BackendOptions;
 use crate::backend::redis::config::{Address, ServerConfig};
-use crate::backend::{BackendKind, BackendOptions};
 use crate::error::ConnectError;
-use crate::url::{HostPort, Url};
+use crate::url::{BackendKind, HostPort, Url};
 
 fn parse(text: &str) -> Result<ServerConfig, ConnectError> {
     let mut url = Url::parse(text)?;

@@ -6,10 +6,9 @@ use std::time::Duration;
 use fastrand::Rng;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::backend::BackendKind;
 use crate::error::ConnectError;
 use crate::protocol::{Event, HANDOFF_LEASE, codec};
-use crate::url::{HostPort, Url, clean};
+use crate::url::{BackendKind, HostPort, Url, clean};
 
 const CASES: u64 = 20_000;
 const SECRET: &str = "sesame";
