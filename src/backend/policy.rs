@@ -1,39 +1,90 @@
 //! The timeouts and retry delays of every network backend.
 //!
-//! They follow the client's lease. Renewal starts after a third of the lease, so the remaining two
-//! thirds must cover an unanswered request, an unreachable host, and a retry on the next host.
-//! Within that budget the timeouts are as long as possible: abandoning a slow server only adds a
-//! handshake to its load.
+//! They follow the shortest lease in use. Renewal starts after a third of the lease, so the
+//! remaining two thirds must cover an unanswered request, an unreachable host, and a retry on the
+//! next host. Within that budget the timeouts are as long as possible: abandoning a slow server
+//! only adds a handshake to its load.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::protocol::{Operation, Request};
+use crate::sync::MutexExt;
 
 /// The first delay of a [`Backoff`].
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-#[derive(Clone, Copy, Debug)]
+/// From this lease on, every limit is at its maximum.
+const LONG_LEASE: Duration = Duration::from_secs(60);
+
+/// Leases are rounded up to a multiple of this, which bounds the number that are tracked.
+const LEASE_STEP_MILLIS: u64 = 100;
+
+/// One client's limits. Clones share the record of the leases in use.
+#[derive(Clone, Debug)]
 pub struct ConnectionPolicy {
-    /// How long a connection with pending requests may go without any reply before it is replaced.
-    pub response_timeout: Duration,
-    /// The time allowed for connecting to one host, before the next one is tried.
-    #[allow(dead_code, reason = "a build with only Redis does not read it")]
-    pub connect_timeout: Duration,
-    max_retry_delay: Duration,
+    client_lease: Duration,
+    /// Each lease that is shorter than the client's, and until when a ticket may depend on it.
+    shorter_leases: Arc<Mutex<BTreeMap<Duration, Instant>>>,
 }
 
 impl ConnectionPolicy {
     pub fn for_lease(lease: Duration) -> Self {
-        let seconds = Duration::from_secs;
         Self {
-            response_timeout: (lease / 6).clamp(seconds(1), seconds(10)),
-            connect_timeout: (lease / 6).clamp(seconds(2), seconds(5)),
-            max_retry_delay: (lease / 10).min(Duration::from_millis(500)),
+            client_lease: lease.min(LONG_LEASE),
+            shorter_leases: Arc::default(),
         }
+    }
+
+    /// Records a request's lease as in use. A holder or waiter that sends nothing for a whole lease
+    /// has expired, so the limits recover after that time.
+    #[allow(dead_code, reason = "etcd and ZooKeeper have no lease per lock")]
+    pub fn observe(&self, operation: Operation, request: &Request) {
+        use Operation::{Acquire, Reenter, Renew, Transfer, TryAcquire};
+        if request.lease < self.client_lease
+            && matches!(operation, Acquire | TryAcquire | Reenter | Renew | Transfer)
+        {
+            let millis = (request.lease.as_millis() as u64).next_multiple_of(LEASE_STEP_MILLIS);
+            let lease = Duration::from_millis(millis);
+            // A short lease must still count when its request times out and the client reconnects.
+            let until = Instant::now() + lease.max(Duration::from_secs(3));
+            self.shorter_leases.lock_unpoisoned().insert(lease, until);
+        }
+    }
+
+    fn shortest_lease(&self) -> Duration {
+        let mut leases = self.shorter_leases.lock_unpoisoned();
+        while let Some(shortest) = leases.first_entry() {
+            if *shortest.get() > Instant::now() {
+                return self.client_lease.min(*shortest.key());
+            }
+            shortest.remove();
+        }
+        self.client_lease
+    }
+
+    /// How long a connection with pending requests may go without any reply before it is replaced.
+    pub fn response_timeout(&self) -> Duration {
+        (self.shortest_lease() / 6).clamp(Duration::from_secs(1), Duration::from_secs(10))
+    }
+
+    /// The time allowed for connecting to one host, before the next one is tried.
+    #[allow(dead_code, reason = "a build with only Redis does not call it")]
+    pub fn connect_timeout(&self) -> Duration {
+        (self.shortest_lease() / 6).clamp(Duration::from_secs(2), Duration::from_secs(5))
+    }
+
+    fn max_retry_delay(&self) -> Duration {
+        (self.shortest_lease() / 10).min(Duration::from_millis(500))
     }
 
     pub fn backoff(&self) -> Backoff {
         Backoff {
             ceiling: INITIAL_RETRY_DELAY,
-            cap: self.max_retry_delay,
+            policy: self.clone(),
         }
     }
 }
@@ -42,13 +93,13 @@ impl ConnectionPolicy {
 #[derive(Clone, Debug)]
 pub struct Backoff {
     ceiling: Duration,
-    cap: Duration,
+    policy: ConnectionPolicy,
 }
 
 impl Backoff {
     /// Returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
-        let ceiling = self.ceiling.min(self.cap);
+        let ceiling = self.ceiling.min(self.policy.max_retry_delay());
         self.ceiling = ceiling * 2;
         ceiling.mul_f64(0.5 + fastrand::f64() / 2.0)
     }
@@ -68,8 +119,33 @@ mod tests {
         for lease in [6, 30, 600, 86_400].map(Duration::from_secs) {
             let policy = ConnectionPolicy::for_lease(lease);
             let failover =
-                policy.response_timeout + policy.max_retry_delay + policy.connect_timeout;
+                policy.response_timeout() + policy.max_retry_delay() + policy.connect_timeout();
             assert!(failover < lease * 2 / 3, "{lease:?}: {policy:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeouts_follow_a_short_lease_while_it_is_in_use() {
+        let seconds = Duration::from_secs;
+        let policy = ConnectionPolicy::for_lease(seconds(30));
+        let observe = |operation, lease| {
+            let request = Request {
+                lease: seconds(lease),
+                ..Request::for_ticket("a", "b:1")
+            };
+            policy.clone().observe(operation, &request);
+        };
+        observe(Operation::Keep, 1);
+        observe(Operation::Acquire, 600);
+        assert_eq!(policy.response_timeout(), seconds(5));
+        observe(Operation::Acquire, 6);
+        observe(Operation::Acquire, 18);
+        for (is_renewed, timeout) in [(true, 1), (false, 1), (false, 3), (false, 5)] {
+            tokio::time::advance(seconds(5)).await;
+            assert_eq!(policy.response_timeout(), seconds(timeout));
+            if is_renewed {
+                observe(Operation::Renew, 6);
+            }
         }
     }
 
@@ -77,7 +153,7 @@ mod tests {
     fn backoff_grows_to_its_cap_and_resets() {
         fastrand::seed(1);
         let policy = ConnectionPolicy::for_lease(Duration::from_secs(30));
-        let cap = policy.max_retry_delay;
+        let cap = policy.max_retry_delay();
         let mut backoff = policy.backoff();
         let delays: Vec<_> = (0..100).map(|_| backoff.next_delay()).collect();
         assert!(delays[0] <= INITIAL_RETRY_DELAY);

@@ -10,15 +10,15 @@ use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{BackendError, Capabilities, Check, Feature, Request, Result};
 
 /// Returns the time allowed for one request, which may have to wait for a new connection.
-pub fn request_timeout(policy: ConnectionPolicy) -> Duration {
-    policy.connect_timeout + policy.response_timeout
+pub fn request_timeout(policy: &ConnectionPolicy) -> Duration {
+    policy.connect_timeout() + policy.response_timeout()
 }
 
 /// Returns the time allowed for a whole operation. It is generous, because the transport detects an
 /// unresponsive server much sooner, and repeating a delayed operation only adds to the backlog.
 pub fn operation_timeout(lease: Duration) -> Duration {
     lease.clamp(
-        request_timeout(ConnectionPolicy::for_lease(lease)),
+        request_timeout(&ConnectionPolicy::for_lease(lease)),
         Duration::from_secs(60),
     )
 }

@@ -189,7 +189,7 @@ impl Backend for EphemeralBackend {
 /// Keeps the session alive, and deletes the nodes of expired tickets.
 async fn maintain(coordinator: Arc<dyn Coordinator>, registry: Arc<Registry>, lease: Duration) {
     let interval = MAX_MAINTENANCE_INTERVAL.min(lease / 4);
-    let limit = request_timeout(ConnectionPolicy::for_lease(lease));
+    let limit = request_timeout(&ConnectionPolicy::for_lease(lease));
     let keep_alive = async {
         loop {
             let _ = timeout(limit, coordinator.session()).await;

@@ -303,7 +303,7 @@ impl Operations {
         if let Some(result) = first_poll {
             return result;
         }
-        let limit = request_timeout(self.policy);
+        let limit = request_timeout(&self.policy);
         let task = self
             .runtime
             .spawn(async move { timeout(limit, session).await });

@@ -105,7 +105,7 @@ impl Etcd {
             credentials: Credentials::from_url(url, options)?,
             transport,
             probe_key: keys.probe(),
-            response_timeout: policy.response_timeout,
+            response_timeout: policy.response_timeout(),
         };
         let members = url
             .hosts

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::config::Config;
 use super::error::{self, classify, server_code};
 use super::{previous_session, schema};
+use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
@@ -43,7 +44,7 @@ impl From<BackendError> for OpenError {
 /// Must be dropped after a transient error.
 pub struct Connection {
     conn: Conn,
-    response_timeout: Duration,
+    policy: ConnectionPolicy,
     max_statement_bytes: usize,
     /// The response times of the latest statements.
     response_times: [Duration; 4],
@@ -52,14 +53,14 @@ pub struct Connection {
 impl Connection {
     pub async fn open(config: &Config, host: &HostPort, ip: IpAddr) -> Result<Self, OpenError> {
         let conn = timeout(
-            config.policy.connect_timeout,
+            config.policy.connect_timeout(),
             authenticate(config, host, ip),
         )
         .await
         .map_err(|_| BackendError::transient("connection timed out"))??;
         let mut connection = Self {
             conn,
-            response_timeout: config.policy.response_timeout,
+            policy: config.policy.clone(),
             max_statement_bytes: MAX_PACKET_BYTES,
             response_times: Default::default(),
         };
@@ -73,7 +74,7 @@ impl Connection {
     async fn configure(&mut self) -> Result<(), OpenError> {
         // Ends a blocked statement even if its client never returns. MariaDB's statement timeout is
         // disabled, because it would also interrupt the wait for a replica.
-        let wait = self.response_timeout.as_secs() + 1;
+        let wait = self.policy.response_timeout().as_secs() + 1;
         let sql = format!(
             "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION',
                 autocommit = 1, completion_type = 0, sql_safe_updates = 0, sql_big_selects = 1,
@@ -124,7 +125,8 @@ impl Connection {
     /// Runs a statement once. Each row restarts the timeout.
     pub async fn execute(&mut self, sql: &str) -> Result<Vec<Row>, Error> {
         let upload = Duration::from_secs_f64(sql.len() as f64 / UPLOAD_BYTES_PER_SECOND);
-        let limit = self.response_timeout + upload.min(self.response_timeout);
+        let response_timeout = self.policy.response_timeout();
+        let limit = response_timeout + upload.min(response_timeout);
         let sent_at = Instant::now();
         let mut result = within(limit, self.conn.query_iter(sql)).await?;
         self.response_times.rotate_right(1);

@@ -42,6 +42,7 @@ use self::jobs::{Call, Inspection, Job};
 use self::keys::{Keys, literal};
 use self::supervisor::Handle;
 use super::options::BackendOptions;
+use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendHandle, Capabilities, Check, Feature, FencedWrite, LockInfo, Operation, Reply,
@@ -74,6 +75,7 @@ pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, Co
     url.reject_unused_options(&["ssl-mode", "ca", "cert", "key", "tls_name", "skip_verify"])?;
     let (sender, events) = unbounded_channel();
     let backend = Arc::new(MySqlBackend {
+        policy: config.policy.clone(),
         keys: config.keys.clone(),
         verifies_server: config.verifies_server(),
         worker: Handle::spawn(config, sender),
@@ -83,6 +85,7 @@ pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, Co
 
 struct MySqlBackend {
     worker: Handle,
+    policy: ConnectionPolicy,
     keys: Keys,
     verifies_server: bool,
 }
@@ -124,6 +127,7 @@ impl Backend for MySqlBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        self.policy.observe(operation, request);
         let request = request.clone();
         self.worker
             .submit(|reply| {
@@ -139,6 +143,9 @@ impl Backend for MySqlBackend {
     async fn try_acquire_all(&self, requests: &[Request]) -> Result<Reply> {
         if !batch::can_hold(requests) {
             return Ok(Reply::Busy);
+        }
+        if let Some(request) = requests.first() {
+            self.policy.observe(Operation::TryAcquire, request);
         }
         let requests = requests.to_vec();
         self.worker

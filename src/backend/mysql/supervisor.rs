@@ -96,7 +96,7 @@ impl Supervisor {
                     has_connected = true;
                     let started = Instant::now();
                     self.last_error = self.serve(connection).await;
-                    if started.elapsed() > self.config.policy.response_timeout {
+                    if started.elapsed() > self.config.policy.response_timeout() {
                         backoff.reset();
                     }
                     self.jobs.fail_all_but_renewals(&self.last_error);
@@ -172,7 +172,7 @@ async fn find_primary(config: &mut Config, last_address: &mut LastAddress) -> Re
 }
 
 async fn resolve(config: &Config, host: &HostPort) -> Result<Vec<SocketAddr>> {
-    timeout(config.policy.connect_timeout, net::resolve_all(host))
+    timeout(config.policy.connect_timeout(), net::resolve_all(host))
         .await
         .map_err(|_| BackendError::transient("host name lookup timed out"))?
         .map_err(|error| BackendError::Transient(error.to_string()))

@@ -44,10 +44,17 @@ pub struct Config {
     pub password: Option<Password>,
     pub encryption: Encryption,
     pub policy: ConnectionPolicy,
+    /// Overrides that of the policy.
+    connect_timeout: Option<Duration>,
     pub client_id: String,
 }
 
 impl Config {
+    pub fn connect_timeout(&self) -> Duration {
+        self.connect_timeout
+            .unwrap_or_else(|| self.policy.connect_timeout())
+    }
+
     pub fn from_url(url: &mut Url, options: &BackendOptions) -> Result<Self, ConnectError> {
         let hosts: Vec<_> = url
             .hosts
@@ -65,10 +72,7 @@ impl Config {
                  (set synchronous_standby_names on the server)",
             ));
         }
-        let mut policy = ConnectionPolicy::for_lease(options.lease);
-        if let Some(limit) = take_connect_timeout(url)? {
-            policy.connect_timeout = limit;
-        }
+        let connect_timeout = take_connect_timeout(url)?;
         take_redundant_options(url)?;
         let startup = take_startup_options(url, &options.client_id)?;
         Ok(Self {
@@ -79,7 +83,8 @@ impl Config {
                 .or(url.take_option("password").map(fixed_password)),
             encryption: Encryption::from_url(url, startup.get_channel_binding())?,
             startup,
-            policy,
+            policy: ConnectionPolicy::for_lease(options.lease),
+            connect_timeout,
             client_id: options.client_id.clone(),
         })
     }

@@ -32,6 +32,7 @@ use self::keys::Keys;
 use self::maintenance::Maintenance;
 use self::schema::SchemaVersion;
 use super::options::BackendOptions;
+use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Check, Feature, FencedWrite, LockInfo,
@@ -75,12 +76,14 @@ pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, Co
         keys: keys.clone(),
         sender,
     };
+    let policy = config.policy.clone();
     let connection = Arc::new(Connection::open(config, url.hosts.join(","), sink.clone()));
     let maintenance = Arc::new(Maintenance::new(connection.clone(), sink));
     let backend = Arc::new(PostgresBackend {
         connection,
         maintenance_task: tokio::spawn(maintenance.clone().run(options.lease)),
         maintenance,
+        policy,
         keys,
         client_id: options.client_id.clone(),
         write_sequence: AtomicU64::new(1),
@@ -92,6 +95,7 @@ struct PostgresBackend {
     connection: Arc<Connection>,
     maintenance: Arc<Maintenance>,
     maintenance_task: JoinHandle<()>,
+    policy: ConnectionPolicy,
     keys: Keys,
     client_id: String,
     /// Numbers fenced writes, so that the database can reject one that arrives out of order.
@@ -169,6 +173,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        self.policy.observe(operation, request);
         if let (Some(_), Some(TokenHint::AtLeast(token))) = (&request.owner, request.token_hint) {
             self.raise_token(request, token).await?;
         }

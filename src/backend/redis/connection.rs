@@ -340,7 +340,9 @@ impl Supervisor {
                 if !is_only_slow(config, hello, sent_at).await {
                     return timed_out;
                 }
-                raw.set_round_trip_time(sent_at.elapsed().min(config.policy.response_timeout / 2));
+                raw.set_round_trip_time(
+                    sent_at.elapsed().min(config.policy.response_timeout() / 2),
+                );
                 // The listener has seen a disconnect, and expects a new socket.
                 raw.reset_subscriptions();
                 self.publish_socket(socket);
@@ -396,7 +398,7 @@ async fn is_only_slow(
         reply = overdue_hello => {
             reply.is_ok_and(|hello| handshake::check_server(config, &hello).is_ok())
         }
-        () = sleep_until(sent_at + config.policy.response_timeout) => false,
+        () = sleep_until(sent_at + config.policy.response_timeout()) => false,
         () = reconnect => false,
     }
 }

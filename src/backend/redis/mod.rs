@@ -58,6 +58,7 @@ use self::router::Router;
 use self::scripts::{Route, ScriptCall};
 use self::token_scale::TokenScale;
 use super::options::BackendOptions;
+use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Event, Feature, FencedWrite, LockInfo,
@@ -111,6 +112,7 @@ pub struct RedisBackend {
     /// Numbers fenced writes, so that the script can reject one that arrives out of order.
     write_sequence: AtomicU64,
     polling: Polling,
+    policy: ConnectionPolicy,
 }
 
 impl RedisBackend {
@@ -121,6 +123,7 @@ impl RedisBackend {
         let listener = event_listener(keys.clone(), token_floor.clone(), &config, sender);
         let token_scale = config.token_scale;
         let polling = config.polling.clone();
+        let policy = config.policy.clone();
         let router = Arc::new(Router::open(
             config,
             keys.channel(&options.client_id),
@@ -137,6 +140,7 @@ impl RedisBackend {
             router,
             batcher,
             polling,
+            policy,
             keys,
             client_id: options.client_id.clone(),
             write_sequence: AtomicU64::new(0),
@@ -220,6 +224,7 @@ impl Backend for RedisBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        self.policy.observe(operation, request);
         if operation == Operation::Revoke {
             // Each one reads the whole queue, so a batch of them could block the server for long.
             return Box::pin(self.run(LockCommand::Apply(operation), slice::from_ref(request)))
@@ -229,6 +234,9 @@ impl Backend for RedisBackend {
     }
 
     async fn renew_batch(&self, requests: &[Request]) -> Vec<Result<Reply>> {
+        if let Some(request) = requests.first() {
+            self.policy.observe(Operation::Renew, request);
+        }
         let command = LockCommand::Apply(Operation::Renew);
         match self.batcher.call_separately(command, requests).await {
             Ok(replies) => replies,
@@ -245,6 +253,7 @@ impl Backend for RedisBackend {
         if requests.is_empty() || !self.router.allows_multi_key_calls() {
             return Ok(Reply::Busy);
         }
+        self.policy.observe(Operation::TryAcquire, &requests[0]);
         self.run(LockCommand::AcquireAll, requests).await
     }
 

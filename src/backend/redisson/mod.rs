@@ -20,6 +20,7 @@ use self::acl::with_redisson_rules;
 use self::keys::{CLIENT_CHANNEL_PREFIX, Keys, WaiterChannels};
 use self::subscriptions::{Subscriptions, Waiter};
 use super::options::BackendOptions;
+use super::policy::ConnectionPolicy;
 use super::redis::config::ServerConfig;
 use super::redis::connection::{Connection, ConnectionEvent, Listener};
 use super::redis::error::explain_foreign_data;
@@ -58,6 +59,7 @@ pub fn open(
     let listener = event_listener(subscriptions.clone(), sender);
     let channel = format!("{CLIENT_CHANNEL_PREFIX}{}", options.client_id);
     let backend = Arc::new(RedissonBackend {
+        policy: config.policy.clone(),
         connection: Arc::new(Connection::open(config, channel, listener)),
         keys: Keys::new(&options.namespace),
         subscriptions,
@@ -67,6 +69,7 @@ pub fn open(
 
 struct RedissonBackend {
     connection: Arc<Connection>,
+    policy: ConnectionPolicy,
     keys: Keys,
     subscriptions: Arc<Subscriptions>,
 }
@@ -181,6 +184,7 @@ impl Backend for RedissonBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        self.policy.observe(operation, request);
         let result = match operation {
             Operation::Acquire => self.acquire(request).await,
             Operation::Renew => self.run(operation.wire_name(), request).await,

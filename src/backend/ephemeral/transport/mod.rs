@@ -60,16 +60,14 @@ impl<C: Clone + Send + Sync + 'static> Failover<C> {
         policy: ConnectionPolicy,
     ) -> Self {
         let (sender, state) = watch::channel(None);
+        let wait_limit = request_timeout(&policy);
         let supervisor = Supervisor {
             protocol,
             members,
             policy,
         };
         tokio::spawn(supervisor.run(sender));
-        Self {
-            state,
-            wait_limit: request_timeout(policy),
-        }
+        Self { state, wait_limit }
     }
 
     /// Returns the current connection, or the outcome of the latest attempt to open one.
@@ -139,7 +137,7 @@ impl<P: Protocol> Supervisor<P> {
         let mut outage = connection_lost();
         for _ in 0..self.members.len() {
             let connect = self.protocol.connect(&self.members[0]);
-            let outcome = timeout(self.policy.connect_timeout, connect).await;
+            let outcome = timeout(self.policy.connect_timeout(), connect).await;
             self.members.rotate_left(1);
             match outcome {
                 Ok(Ok(connected)) => return Ok(connected),

@@ -87,7 +87,7 @@ impl Connector {
                 .await
                 .map_err(|error| BackendError::Transient(error.to_string()))
         };
-        let addresses = within(self.config.policy.connect_timeout, lookup).await?;
+        let addresses = within(self.config.connect_timeout(), lookup).await?;
         let mut attempts = FuturesUnordered::new();
         for (index, address) in addresses.into_iter().enumerate() {
             attempts.push(async move {
@@ -107,7 +107,7 @@ impl Connector {
 
     async fn try_address(&self, host: &str, address: SocketAddr) -> Result<(Session, SessionInfo)> {
         let mut session = within(
-            self.config.policy.connect_timeout,
+            self.config.connect_timeout(),
             self.authenticate(host, address),
         )
         .await?;
@@ -198,7 +198,7 @@ impl Connector {
             let Some(event) = &status.blocked_on else {
                 return Ok(status);
             };
-            if started.elapsed() > self.config.policy.response_timeout {
+            if started.elapsed() > self.config.policy.response_timeout() {
                 return Err(BackendError::Transient(format!(
                     "an earlier request is still running on the server, with wait event {event}"
                 )));
@@ -209,9 +209,12 @@ impl Connector {
 
     /// Limits one statement of the handshake. Each may have to wait in a pooler's queue.
     async fn step<T>(&self, statement: impl Future<Output = Result<T>>) -> Result<T> {
-        let policy = &self.config.policy;
+        let config = &self.config;
         within(
-            policy.response_timeout.max(policy.connect_timeout),
+            config
+                .policy
+                .response_timeout()
+                .max(config.connect_timeout()),
             statement,
         )
         .await

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use super::SessionHandle;
 use super::batch::{Batch, Job};
 use super::session::Executor;
+use crate::backend::policy::ConnectionPolicy;
 use crate::backend::postgres::events::EventSink;
 use crate::protocol::{BackendError, Event};
 
@@ -54,13 +55,14 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    /// Runs until requests have been pending for `response_timeout` without any reply, or the
+    /// Runs until requests have been pending for the response timeout without any reply, or the
     /// server stops accepting writes.
-    pub async fn run(&mut self, response_timeout: Duration) -> BackendError {
+    pub async fn run(&mut self, policy: &ConnectionPolicy) -> BackendError {
         let (executor, schema) = (self.executor, self.session.info.schema);
         let mut jobs = Vec::new();
         loop {
             let pending = self.in_flight.len();
+            let response_timeout = policy.response_timeout();
             let limit = if self.is_suspect {
                 response_timeout
             } else {

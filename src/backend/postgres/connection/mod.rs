@@ -138,7 +138,7 @@ struct Supervisor {
 
 impl Supervisor {
     async fn run(mut self) {
-        let policy = self.connector.config.policy;
+        let policy = self.connector.config.policy.clone();
         let events = self.connector.events.clone();
         let mut backoff = policy.backoff();
         loop {
@@ -159,13 +159,13 @@ impl Supervisor {
             self.report(tokio::select! {
                 biased;
                 error = &mut session.io => error,
-                error = dispatcher.run(policy.response_timeout) => error,
+                error = dispatcher.run(&policy) => error,
             });
             events.send(Event::Disconnected);
             drop(dispatcher);
             drop(session);
 
-            if connected_at.elapsed() > policy.response_timeout {
+            if connected_at.elapsed() > policy.response_timeout() {
                 backoff.reset();
             }
             sleep(backoff.next_delay()).await;

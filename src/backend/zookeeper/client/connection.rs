@@ -57,7 +57,7 @@ impl Socket {
     ) -> Connected<Arc<Client>> {
         // The server may have granted a shorter session than requested.
         let timeout =
-            ConnectionPolicy::for_lease(session.timeout.min(settings.lease)).response_timeout;
+            ConnectionPolicy::for_lease(session.timeout.min(settings.lease)).response_timeout();
         let (requests, unsent) = unbounded_channel();
         let client = Arc::new(Client {
             member: member.clone(),
