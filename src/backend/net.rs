@@ -1,25 +1,35 @@
 //! Host name resolution that neither delays process exit nor waits for an unreachable address.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
+use crate::sync::MutexExt;
 use crate::url::HostPort;
 
-/// Resolves a host. If it has several addresses, returns the first that accepts a connection.
-#[cfg_attr(not(feature = "driver"), allow(dead_code))]
-pub async fn resolve(address: &HostPort) -> io::Result<SocketAddr> {
-    first_reachable(&resolve_all(address).await?).await
-}
+/// The head start of each address of a host over the next one.
+const ADDRESS_STAGGER: Duration = Duration::from_millis(50);
+
+/// How many addresses an [`AddressRotation`] remembers.
+const MAX_ROTATED_ADDRESSES: usize = 256;
 
 /// Returns all addresses of a host.
 pub async fn resolve_all(address: &HostPort) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = address.host.parse() {
         return Ok(vec![SocketAddr::new(ip, address.port)]);
+    }
+    #[cfg(test)]
+    if let Some(addresses) = TEST_HOSTS.lock_unpoisoned().get(&address.host) {
+        return Ok(addresses.clone());
     }
     let query = (address.host.clone(), address.port);
     Ok(run_detached(move || query.to_socket_addrs())
@@ -27,21 +37,43 @@ pub async fn resolve_all(address: &HostPort) -> io::Result<Vec<SocketAddr>> {
         .collect())
 }
 
-/// The address of the previous connection. One name can stand for several servers, and a hung
-/// server still accepts connections, so a reconnect tries the others first.
-#[derive(Clone, Default)]
-#[allow(dead_code, reason = "Redis and PostgreSQL do not use it")]
-pub struct LastAddress(Option<SocketAddr>);
+/// Host names that resolve without DNS.
+#[cfg(test)]
+pub static TEST_HOSTS: Mutex<std::collections::BTreeMap<String, Vec<SocketAddr>>> =
+    Mutex::new(std::collections::BTreeMap::new());
 
-#[allow(dead_code, reason = "Redis and PostgreSQL do not use it")]
-impl LastAddress {
-    pub fn set(&mut self, address: SocketAddr) {
-        self.0 = Some(address);
+/// The order in which to try a host's addresses. One name can stand for several servers, and a hung
+/// server still accepts connections, so a reconnect tries the others first. Clones share the order.
+#[derive(Clone, Default)]
+pub struct AddressRotation {
+    /// The address to try last is at the back.
+    moved: Arc<Mutex<VecDeque<SocketAddr>>>,
+}
+
+#[allow(dead_code, reason = "each backend uses a subset")]
+impl AddressRotation {
+    pub fn move_to_back(&self, address: SocketAddr) {
+        let mut moved = self.moved.lock_unpoisoned();
+        moved.retain(|other| *other != address);
+        if moved.len() == MAX_ROTATED_ADDRESSES {
+            moved.pop_front();
+        }
+        moved.push_back(address);
     }
 
-    pub fn move_to_back(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        addresses.sort_by_key(|address| Some(*address) == self.0);
+    /// Addresses that were never moved come first, in their given order.
+    pub fn sort(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let moved = self.moved.lock_unpoisoned();
+        addresses.sort_by_key(|address| moved.iter().position(|other| other == address));
         addresses
+    }
+
+    /// Resolves a host. If it has several addresses, returns the first that accepts a connection.
+    pub async fn resolve(&self, host: &HostPort) -> io::Result<SocketAddr> {
+        match self.sort(resolve_all(host).await?)[..] {
+            [only] => Ok(only),
+            ref several => connect_to_any(several).await?.peer_addr(),
+        }
     }
 }
 
@@ -57,16 +89,18 @@ async fn run_detached<T: Send + 'static>(
     result.await.map_err(io::Error::other)?
 }
 
-async fn first_reachable(candidates: &[SocketAddr]) -> io::Result<SocketAddr> {
-    match candidates {
-        [] => Err(io::ErrorKind::NotFound.into()),
-        [only] => Ok(*only),
-        _ => {
-            let attempts = candidates
-                .iter()
-                .map(|address| Box::pin(TcpStream::connect(address)));
-            let (stream, _) = select_ok(attempts).await?;
-            stream.peer_addr()
+/// Races the addresses. Each starts when an earlier one has failed, or has had its head start.
+pub async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut unstarted = addresses.iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut last_error = io::ErrorKind::NotFound.into();
+    loop {
+        attempts.extend(unstarted.next().map(TcpStream::connect));
+        match timeout(ADDRESS_STAGGER, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => last_error = error,
+            Ok(None) => return Err(last_error),
+            Err(_) => {}
         }
     }
 }
@@ -74,10 +108,8 @@ async fn first_reachable(candidates: &[SocketAddr]) -> io::Result<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
-    use std::time::Duration;
 
     use tokio::net::TcpSocket;
-    use tokio::time::timeout;
 
     use super::*;
 
@@ -114,9 +146,9 @@ mod tests {
             backlog.push(stream.unwrap());
         }
 
-        let chosen = timeout(Duration::from_secs(5), first_reachable(&addresses))
+        let chosen = timeout(Duration::from_secs(5), connect_to_any(&addresses))
             .await
             .expect("an unresponsive address should not delay the others");
-        assert_eq!(chosen.unwrap(), addresses[2]);
+        assert_eq!(chosen.unwrap().peer_addr().unwrap(), addresses[2]);
     }
 }

@@ -17,7 +17,7 @@ use super::expiry::Reaper;
 use super::jobs::{Job, JobQueue, Responder};
 use super::sweep::Sweeper;
 use super::worker::Worker;
-use crate::backend::net::{self, LastAddress};
+use crate::backend::net::{self, AddressRotation};
 use crate::protocol::{BackendError, Event, Result};
 use crate::url::HostPort;
 
@@ -44,7 +44,7 @@ impl Handle {
             sweeper: Sweeper::new(),
             reaper: Reaper::default(),
             is_connected: Arc::default(),
-            last_address: LastAddress::default(),
+            rotation: AddressRotation::default(),
             last_error: BackendError::transient("not connected yet"),
         };
         Self {
@@ -82,7 +82,7 @@ struct Supervisor {
     sweeper: Sweeper,
     reaper: Reaper,
     is_connected: Arc<AtomicBool>,
-    last_address: LastAddress,
+    rotation: AddressRotation,
     last_error: BackendError,
 }
 
@@ -118,7 +118,7 @@ impl Supervisor {
     }
 
     async fn connect(&mut self) -> Result<Connection> {
-        let mut attempt = pin!(find_primary(&mut self.config, &mut self.last_address));
+        let mut attempt = pin!(find_primary(&mut self.config, &self.rotation));
         loop {
             match timeout(CONNECTION_WAIT, &mut attempt).await {
                 Ok(result) => return result,
@@ -143,7 +143,7 @@ impl Supervisor {
 /// Tries each address once. The hosts rotate, so one whose session has failed is tried last.
 ///
 /// Addresses are not raced: the server blocks a client host that abandons too many handshakes.
-async fn find_primary(config: &mut Config, last_address: &mut LastAddress) -> Result<Connection> {
+async fn find_primary(config: &mut Config, rotation: &AddressRotation) -> Result<Connection> {
     let mut failures = Vec::new();
     for host in config.hosts.clone() {
         config.hosts.rotate_left(1);
@@ -151,10 +151,10 @@ async fn find_primary(config: &mut Config, last_address: &mut LastAddress) -> Re
             failures.push(error);
             Vec::new()
         });
-        for address in last_address.move_to_back(addresses) {
+        for address in rotation.sort(addresses) {
             match Connection::open(config, &host, address.ip()).await {
                 Ok(connection) => {
-                    last_address.set(address);
+                    rotation.move_to_back(address);
                     return Ok(connection);
                 }
                 Err(OpenError::ReadOnly) => {}

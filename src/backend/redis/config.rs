@@ -9,6 +9,7 @@ use super::advice::Advice;
 use super::polling::Polling;
 use super::token_scale::TokenScale;
 use super::voters::Voters;
+use crate::backend::net::AddressRotation;
 use crate::backend::options::{BackendOptions, missing_feature};
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
@@ -32,6 +33,8 @@ const DEFAULT_SENTINEL_PORT: u16 = 26379;
 pub struct ServerConfig {
     /// With Sentinel or a cluster, this is the URL's first host until discovery replaces it.
     pub address: Address,
+    /// The order of the IP addresses of all hosts.
+    pub rotation: AddressRotation,
     pub discovery: Discovery,
     pub user: Option<String>,
     pub password: Option<Password>,
@@ -113,6 +116,7 @@ impl ServerConfig {
         }
         Ok(Self {
             address,
+            rotation: AddressRotation::default(),
             discovery: Discovery::Direct,
             user: url.user.clone(),
             password: options.password.clone(),

@@ -337,6 +337,7 @@ impl Supervisor {
                 // Reported at once, because a replacement could already be granting our locks.
                 let timed_out = BackendError::transient("request timed out");
                 self.publish_failure(timed_out.clone().at(&config.address));
+                raw.endpoint.avoid();
                 if !is_only_slow(config, hello, sent_at).await {
                     return timed_out;
                 }
@@ -389,8 +390,11 @@ async fn is_only_slow(
 ) -> bool {
     let reconnect = async {
         let mut backoff = config.policy.backoff();
-        while RawConnection::connect(config, &[]).await.is_err() {
-            sleep(backoff.next_delay()).await;
+        loop {
+            match RawConnection::connect(config, &[]).await {
+                Ok((connection, _)) => return connection.endpoint.release(),
+                Err(_) => sleep(backoff.next_delay()).await,
+            }
         }
     };
     tokio::select! {

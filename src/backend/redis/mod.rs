@@ -25,6 +25,7 @@ mod cluster;
 pub mod config;
 pub mod connection;
 mod driver;
+mod endpoint;
 pub mod error;
 mod handshake;
 mod inspect;

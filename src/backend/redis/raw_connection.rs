@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
 use super::driver::{Driver, Subscription};
+use super::endpoint::Endpoint;
 use super::error::{UNSUPPORTED_VERSION, classify, error_code};
 use crate::protocol::{BackendError, Result};
 use crate::runtime::send_now;
@@ -21,6 +22,7 @@ const WAIT_TIMEOUT_MILLIS: &str = "500";
 
 pub struct RawConnection {
     pub address: Address,
+    pub endpoint: Endpoint,
     driver: Driver,
     response_timeout: Duration,
     round_trip: Mutex<Duration>,
@@ -39,7 +41,10 @@ struct WaitResult {
 impl RawConnection {
     /// Connects, authenticates and subscribes to `channels`.
     pub async fn connect(config: &ServerConfig, channels: &[&str]) -> Result<(Self, Subscription)> {
-        let (driver, subscription) = Driver::connect(config, channels).await.map_err(|text| {
+        let endpoint = Endpoint::resolve(config).await;
+        let endpoint = endpoint.map_err(|error| classify(&error.to_string()))?;
+        let connected = Driver::connect(config, &endpoint, channels).await;
+        let (driver, subscription) = connected.map_err(|text| {
             // HELLO carries the password, so Valkey replies NOAUTH if HELLO is disabled.
             if error_code(&text) == "NOAUTH" && config.password.is_some() {
                 BackendError::permanent(UNSUPPORTED_VERSION)
@@ -50,6 +55,7 @@ impl RawConnection {
         let now = Instant::now();
         let connection = Self {
             address: config.address.clone(),
+            endpoint,
             driver,
             response_timeout: config.response_timeout,
             round_trip: Mutex::default(),

@@ -34,7 +34,7 @@ pub async fn run(zookeeper: &ZooKeeper, client: &Client) -> Vec<Check> {
 
 /// Runs `srvr`, the only four-letter command that is enabled by default.
 async fn server_report(zookeeper: &ZooKeeper, client: &Client) -> Option<String> {
-    let mut dialer = zookeeper.settings.dialer.clone();
+    let dialer = &zookeeper.settings.dialer;
     let mut stream = dialer.dial(&client.member, None).await.ok()?;
     stream.write_all(b"srvr").await.ok()?;
     stream.flush().await.ok()?;

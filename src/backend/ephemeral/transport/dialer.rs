@@ -4,14 +4,11 @@ use std::error::Error;
 use std::io;
 use std::iter::successors;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use futures_util::future::select_ok;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::sleep;
 
-use crate::backend::net::{self, LastAddress};
+use crate::backend::net::{self, AddressRotation};
 use crate::backend::options::BackendOptions;
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, Result};
@@ -41,14 +38,11 @@ impl Credentials {
     }
 }
 
-/// The head start of each address of a host over the next one.
-const ADDRESS_STAGGER: Duration = Duration::from_millis(50);
-
 #[derive(Clone, Default)]
 pub struct Dialer {
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
-    last_address: LastAddress,
+    rotation: AddressRotation,
 }
 
 #[cfg_attr(not(feature = "tls"), allow(unused_variables))]
@@ -59,7 +53,7 @@ impl Dialer {
             #[cfg(feature = "tls")]
             Transport::Tls => Ok(Self {
                 tls: Some(TlsOptions::from_url(url)?),
-                last_address: LastAddress::default(),
+                rotation: AddressRotation::default(),
             }),
             #[cfg(not(feature = "tls"))]
             Transport::Tls => Err(crate::backend::options::missing_feature("tls")),
@@ -68,7 +62,7 @@ impl Dialer {
     }
 
     /// Opens a stream. `alpn` is the application protocol to negotiate over TLS.
-    pub async fn dial(&mut self, member: &HostPort, alpn: Option<&str>) -> Result<Box<dyn Stream>> {
+    pub async fn dial(&self, member: &HostPort, alpn: Option<&str>) -> Result<Box<dyn Stream>> {
         let addresses = net::resolve_all(member).await.map_err(transport_error)?;
         let stream = self
             .connect_to_any(addresses)
@@ -91,21 +85,11 @@ impl Dialer {
     }
 
     /// Races the addresses of a host. That of the previous connection starts last.
-    async fn connect_to_any(&mut self, mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-        if addresses.is_empty() {
-            return Err(io::ErrorKind::NotFound.into());
-        }
+    async fn connect_to_any(&self, mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         fastrand::shuffle(&mut addresses);
-        let addresses = self.last_address.move_to_back(addresses);
-        let attempts = addresses.into_iter().zip(0..).map(|(address, rank)| {
-            Box::pin(async move {
-                sleep(ADDRESS_STAGGER * rank).await;
-                TcpStream::connect(address).await
-            })
-        });
-        let (stream, _) = select_ok(attempts).await?;
+        let stream = net::connect_to_any(&self.rotation.sort(addresses)).await?;
         stream.set_nodelay(true)?;
-        self.last_address.set(stream.peer_addr()?);
+        self.rotation.move_to_back(stream.peer_addr()?);
         Ok(stream)
     }
 }
@@ -139,7 +123,7 @@ mod tests {
             TcpListener::bind("127.0.0.1:0")?,
         ];
         let addresses = vec![listeners[0].local_addr()?, listeners[1].local_addr()?];
-        let mut dialer = Dialer::default();
+        let dialer = Dialer::default();
         let mut previous = None;
         for _ in 0..10 {
             let stream = dialer.connect_to_any(addresses.clone()).await?;

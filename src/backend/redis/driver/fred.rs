@@ -19,9 +19,9 @@ use tokio::task::{AbortHandle, unconstrained};
 use tokio::time::timeout;
 
 use super::pubsub::{Message, subscribe_command};
-use crate::backend::net::resolve;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
-use crate::backend::redis::config::{Address, ServerConfig};
+use crate::backend::redis::config::ServerConfig;
+use crate::backend::redis::endpoint::Endpoint;
 
 /// How many unread messages are buffered. An overflow is handled like a lost connection.
 const MESSAGE_BUFFER_SIZE: usize = 8192;
@@ -51,9 +51,10 @@ pub struct Subscription {
 impl Driver {
     pub async fn connect(
         server: &ServerConfig,
+        endpoint: &Endpoint,
         channels: &[&str],
     ) -> Result<(Self, Subscription), String> {
-        let client = build_client(server).await?;
+        let client = build_client(server, endpoint)?;
         // Not `Client::init`, which would leak the task if this future were cancelled.
         let mut subscription = Subscription {
             messages: client.message_rx(),
@@ -195,7 +196,7 @@ impl Drop for Subscription {
     }
 }
 
-async fn build_client(server: &ServerConfig) -> Result<Client, String> {
+fn build_client(server: &ServerConfig, endpoint: &Endpoint) -> Result<Client, String> {
     #[cfg(feature = "tls")]
     let tls = server
         .tls
@@ -211,7 +212,7 @@ async fn build_client(server: &ServerConfig) -> Result<Client, String> {
         RespVersion::RESP3
     };
     let config = Config {
-        server: endpoint(server).await?,
+        server: target(server, endpoint),
         username: server.user.clone(),
         password: server.password.as_ref().map(|password| password()),
         database: server.database,
@@ -245,23 +246,23 @@ async fn build_client(server: &ServerConfig) -> Result<Client, String> {
     ))
 }
 
-async fn endpoint(settings: &ServerConfig) -> Result<config::ServerConfig, String> {
-    let address = match &settings.address {
-        Address::Unix(path) => return Ok(config::ServerConfig::Unix { path: path.clone() }),
-        Address::Tcp(address) => address,
+#[cfg_attr(not(feature = "tls"), allow(unused_variables))]
+fn target(settings: &ServerConfig, endpoint: &Endpoint) -> config::ServerConfig {
+    let endpoint = match endpoint {
+        Endpoint::Unix(path) => return config::ServerConfig::Unix { path: path.clone() },
+        Endpoint::Tcp(endpoint) => endpoint,
     };
-    let resolved = resolve(address).await.map_err(|error| error.to_string())?;
     // Not a struct literal: the fields depend on fred's features, which an application can enable.
-    let server = config::Server::new(resolved.ip().to_string(), address.port);
+    let server = config::Server::new(endpoint.address.ip().to_string(), endpoint.address.port());
     #[cfg(feature = "tls")]
     let server = config::Server {
         tls_server_name: settings
             .tls
             .as_ref()
-            .map(|tls| tls.server_name(&address.host).into()),
+            .map(|tls| tls.server_name(&endpoint.host).into()),
         ..server
     };
-    Ok(config::ServerConfig::Centralized { server })
+    config::ServerConfig::Centralized { server }
 }
 
 fn flatten(value: Value, lines: &mut Vec<String>) {

@@ -16,10 +16,9 @@ use tokio::task::{AbortHandle, JoinHandle, unconstrained};
 use tokio::time::timeout;
 
 use super::pubsub::{Message, subscribe_command};
-use crate::backend::net::resolve;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
-use crate::backend::redis::config::{Address, ServerConfig};
-use crate::url::HostPort;
+use crate::backend::redis::config::ServerConfig;
+use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
 
 /// How many commands can wait to be written.
 const PIPELINE_BUFFER_SIZE: usize = 100_000;
@@ -40,19 +39,20 @@ pub struct Subscription {
 impl Driver {
     pub async fn connect(
         server: &ServerConfig,
+        endpoint: &Endpoint,
         channels: &[&str],
     ) -> Result<(Self, Subscription), String> {
         let to_text = |error| io_error_text(&error);
-        match &server.address {
-            Address::Unix(path) => {
+        match endpoint {
+            Endpoint::Unix(path) => {
                 let stream = UnixStream::connect(path).await.map_err(to_text)?;
                 Self::handshake(stream, server, channels).await
             }
-            Address::Tcp(address) => {
-                let stream = connect_tcp(address).await.map_err(to_text)?;
+            Endpoint::Tcp(endpoint) => {
+                let stream = connect_tcp(endpoint).await.map_err(to_text)?;
                 #[cfg(feature = "tls")]
                 if let Some(tls) = &server.tls {
-                    let stream = start_tls(stream, tls, address).await.map_err(to_text)?;
+                    let stream = start_tls(stream, tls, endpoint).await.map_err(to_text)?;
                     return Self::handshake(stream, server, channels).await;
                 }
                 Self::handshake(stream, server, channels).await
@@ -153,8 +153,8 @@ impl Drop for Subscription {
     }
 }
 
-async fn connect_tcp(address: &HostPort) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(resolve(address).await?).await?;
+async fn connect_tcp(endpoint: &TcpEndpoint) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(endpoint.address).await?;
     // Nagle's algorithm would delay a command until the previous one is acknowledged.
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -164,9 +164,9 @@ async fn connect_tcp(address: &HostPort) -> io::Result<TcpStream> {
 async fn start_tls(
     stream: TcpStream,
     tls: &crate::tls::TlsOptions,
-    address: &HostPort,
+    endpoint: &TcpEndpoint,
 ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-    let name = tls.server_name(&address.host).to_owned();
+    let name = tls.server_name(&endpoint.host).to_owned();
     let name = name.try_into().map_err(io::Error::other)?;
     let config = tls.client_config().map_err(io::Error::other)?;
     tokio_rustls::TlsConnector::from(Arc::new(config))

@@ -1,6 +1,7 @@
 //! Tests of the Redis backend below the engine, against real servers. Start with `harness.rs`.
 
 mod access_control;
+mod addresses;
 mod connecting;
 mod harness;
 mod operations;

@@ -158,7 +158,7 @@ impl Client {
     /// A server reveals its limit only by disconnecting, so the probe has a session of its own. It
     /// is a ping with padding that the server ignores.
     pub async fn try_raise_limit(&self, settings: &Settings, size: usize) -> Result<bool> {
-        let mut probe = Connector::new(settings.clone());
+        let probe = Connector::new(settings.clone());
         let mut socket = Socket::new(probe.settings.dialer.dial(&self.member, None).await?);
         probe
             .open_session(&mut socket)
