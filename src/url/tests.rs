@@ -41,7 +41,7 @@ fn rejects_unused_options() {
 /// Everything that a backend can read from a URL.
 fn meaning(text: &str) -> String {
     let url = Url::parse(text).expect(text);
-    let kind = crate::backend::BackendKind::from_scheme(&url.scheme).expect(text);
+    let kind = BackendKind::from_scheme(&url.scheme).expect(text);
     let password = url.password.map(|provider| provider());
     let options: Vec<_> = url
         .options
