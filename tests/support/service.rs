@@ -207,6 +207,12 @@ impl Service {
         }
     }
 
+    /// Restarts the server with other lines in place of those given to `zookeeper_with`.
+    pub fn restart_zookeeper_with(&mut self, settings: &str) {
+        std::fs::write(self.dir.path().join("extra"), settings).expect("write the configuration");
+        self.restart();
+    }
+
     /// Kills the server and restarts it with the same port and directory.
     pub fn restart(&mut self) {
         self.kill();

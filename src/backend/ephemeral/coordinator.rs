@@ -52,7 +52,8 @@ pub fn check_version(service: &str, version: &str, oldest: [u32; 2]) -> Check {
 #[derive(Clone, Copy)]
 pub struct Session {
     pub id: i64,
-    /// How long the session is certain to last without further contact.
+    /// How long the session is certain to last without further contact, once a later `enqueue`
+    /// or `read_queue` has succeeded.
     pub time_to_live: Duration,
 }
 
@@ -116,6 +117,11 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Returns the current session, or starts a new one if it has expired.
     async fn session(&self) -> Result<Session>;
+
+    /// Completes when the session may end sooner than an earlier [`Session`] has promised.
+    async fn session_shortened(&self) {
+        std::future::pending().await
+    }
 
     /// Returns a unique path for a new node. The service may append a sequence number to it.
     fn new_node_path(&self, request: &Request) -> String;

@@ -29,9 +29,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::unbounded_channel;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -47,8 +47,8 @@ use self::registry::{ExpiredNode, Registry};
 pub use self::shared_reads::SharedReads;
 use super::policy::ConnectionPolicy;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Check, FencedWrite, LockInfo, Operation, Reply, Request,
-    Result,
+    Backend, BackendHandle, Capabilities, Check, Event, FencedWrite, HANDOFF_LEASE, LockInfo,
+    Operation, Reply, Request, Result,
 };
 
 const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,8 +58,13 @@ pub fn open(coordinator: impl Coordinator, address: String, lease: Duration) -> 
     let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
     let runtime = Handle::current();
     let registry = Arc::new(Registry::new(runtime.clone(), coordinator.path_budget()));
-    let maintenance = runtime.spawn(maintain(coordinator.clone(), registry.clone(), lease));
     let (sender, events) = unbounded_channel();
+    let maintenance = runtime.spawn(maintain(
+        coordinator.clone(),
+        registry.clone(),
+        sender.clone(),
+        lease,
+    ));
     let operations = Operations {
         coordinator: coordinator.clone(),
         registry,
@@ -186,8 +191,13 @@ impl Backend for EphemeralBackend {
     }
 }
 
-/// Keeps the session alive, and deletes the nodes of expired tickets.
-async fn maintain(coordinator: Arc<dyn Coordinator>, registry: Arc<Registry>, lease: Duration) {
+/// Keeps the session alive, ends the tickets that could outlast it, and deletes expired nodes.
+async fn maintain(
+    coordinator: Arc<dyn Coordinator>,
+    registry: Arc<Registry>,
+    events: UnboundedSender<Event>,
+    lease: Duration,
+) {
     let interval = MAX_MAINTENANCE_INTERVAL.min(lease / 4);
     let limit = request_timeout(&ConnectionPolicy::for_lease(lease));
     let keep_alive = async {
@@ -207,5 +217,14 @@ async fn maintain(coordinator: Arc<dyn Coordinator>, registry: Arc<Registry>, le
             let _ = timeout(interval, registry.next_expiry()).await;
         }
     };
-    join(keep_alive, sweep).await;
+    let revoke = async {
+        loop {
+            coordinator.session_shortened().await;
+            // The nodes stay for a while, so that their holders stop before others start.
+            for ticket in registry.release_all(HANDOFF_LEASE) {
+                let _ = events.send(Event::Revoked { ticket });
+            }
+        }
+    };
+    join3(keep_alive, sweep, revoke).await;
 }

@@ -182,13 +182,24 @@ impl Operations {
         (if_busy == IfBusy::Fail).then_some(Ok(Reply::Busy))
     }
 
+    /// The holder of such a ticket must learn of its loss even if no server is reachable.
+    fn is_released(&self, request: &Request) -> bool {
+        self.registry.state(&request.ticket) == Some(NodeState::Releasing)
+    }
+
     async fn renew(&self, request: &Request) -> Result<Reply> {
+        if self.is_released(request) {
+            return Ok(Reply::NotHeld);
+        }
         let session = self.session().await?;
         let queue = self.coordinator.read_queue(session, request).await?;
         self.confirm_hold(request, session, queue)
     }
 
     pub async fn renew_batch(&self, requests: &[Request]) -> Result<Vec<Result<Reply>>> {
+        if requests.iter().all(|request| self.is_released(request)) {
+            return Ok(vec![Ok(Reply::NotHeld); requests.len()]);
+        }
         let session = self.session().await?;
         let queues = self.coordinator.read_queues(session, requests).await?;
         Ok(requests

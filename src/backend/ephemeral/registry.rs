@@ -227,6 +227,18 @@ impl Registry {
         Some(self.retire(by_ticket.get_mut(ticket)?, expires_after))
     }
 
+    /// Marks all active tickets as released, and returns them.
+    pub fn release_all(&self, expires_after: Duration) -> Vec<Arc<str>> {
+        let mut released = Vec::new();
+        for (ticket, node) in self.by_ticket.lock_unpoisoned().iter_mut() {
+            if node.state != NodeState::Releasing {
+                self.retire(node, expires_after);
+                released.push(ticket.clone());
+            }
+        }
+        released
+    }
+
     /// Like [`begin_release`](Self::begin_release), for a node that is to outlive the session.
     /// Returns `None` if it has expired, because its deletion may already be in flight.
     pub fn begin_detach(&self, ticket: &str, expires_after: Duration) -> Option<String> {

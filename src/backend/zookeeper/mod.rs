@@ -13,9 +13,11 @@ mod overflow;
 mod reader;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::{join, join_all};
+use tokio::sync::Notify;
 
 use self::client::{Acl, Client, Connector, CreateMode, Error, Settings};
 use self::keys::Keys;
@@ -28,7 +30,7 @@ use super::ephemeral::{
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::protocol::{BackendHandle, Capabilities, Check, Feature, Request, Result};
+use crate::protocol::{BackendError, BackendHandle, Capabilities, Check, Feature, Request, Result};
 use crate::url::{HostPort, Transport, Url};
 
 /// The valid URL options, for error messages.
@@ -87,8 +89,10 @@ pub fn open(
 
     let keys = Keys::new(&url.path, &options.namespace);
     let policy = ConnectionPolicy::for_lease(options.lease);
+    let connector = Connector::new(settings.clone());
     let zookeeper = ZooKeeper {
-        ensemble: Failover::spawn(Connector::new(settings.clone()), members, policy),
+        session_shortened: connector.shortened.clone(),
+        ensemble: Failover::spawn(connector, members, policy),
         reader: Reader::new(keys.clone()),
         settings,
         keys,
@@ -116,6 +120,7 @@ fn take_jute_maxbuffer(url: &mut Url) -> Result<Option<usize>, ConnectError> {
 
 struct ZooKeeper {
     ensemble: Failover<Arc<Client>>,
+    session_shortened: Arc<Notify>,
     settings: Settings,
     keys: Keys,
     reader: Reader,
@@ -130,8 +135,16 @@ impl ZooKeeper {
         if client.session.id != session.id {
             return Err(Error::SessionExpired.into());
         }
+        if session.time_to_live > longest_lease(&client) {
+            return Err(BackendError::transient("the session has been shortened"));
+        }
         Ok(client)
     }
+}
+
+/// The rest of the session timeout covers the delay with which the leader learns of activity.
+fn longest_lease(client: &Client) -> Duration {
+    client.session.timeout * 2 / 3
 }
 
 #[async_trait]
@@ -152,12 +165,21 @@ impl Coordinator for ZooKeeper {
     }
 
     async fn session(&self) -> Result<Session> {
-        let client = self.ensemble.client().await?;
+        let mut client = self.ensemble.client().await?;
+        // After a pause, the session could run out before the leader learns of new activity.
+        if client.time_to_live() < longest_lease(&client).min(self.settings.lease) / 2 {
+            client.reconnect();
+            let is_new = |other: &Arc<Client>| !Arc::ptr_eq(other, &client);
+            client = self.ensemble.client_where(is_new).await?;
+        }
         Ok(Session {
             id: client.session.id,
-            // Leave a margin: a follower reports client activity to the leader with a delay.
-            time_to_live: client.session.timeout * 2 / 3,
+            time_to_live: client.time_to_live().min(longest_lease(&client)),
         })
+    }
+
+    async fn session_shortened(&self) {
+        self.session_shortened.notified().await;
     }
 
     fn new_node_path(&self, request: &Request) -> String {

@@ -2,6 +2,7 @@
 
 pub mod connection;
 pub mod load;
+pub mod pauses;
 pub mod security;
 
 use futures_util::FutureExt;

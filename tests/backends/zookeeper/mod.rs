@@ -4,6 +4,7 @@ mod limits;
 mod safety;
 mod security;
 mod server;
+mod sessions;
 mod traffic;
 
 use lockwright::Client;

@@ -75,8 +75,18 @@ impl<C: Clone + Send + Sync + 'static> Failover<C> {
         if let Some(outcome) = &*self.state.borrow() {
             return outcome.clone();
         }
+        self.client_where(|_| true).await
+    }
+
+    /// Like [`client`](Self::client), but waits while the current connection is not wanted.
+    pub async fn client_where(&self, is_wanted: impl Fn(&C) -> bool) -> Result<C> {
+        let is_settled = |state: &Option<Result<C>>| match state {
+            Some(Ok(client)) => is_wanted(client),
+            Some(Err(_)) => true,
+            None => false,
+        };
         let mut state = self.state.clone();
-        let outcome = timeout(self.wait_limit, state.wait_for(Option::is_some)).await;
+        let outcome = timeout(self.wait_limit, state.wait_for(is_settled)).await;
         outcome
             .map_err(|_| timed_out())?
             .ok()

@@ -3,21 +3,26 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, broadcast, oneshot};
+use tokio::time::Instant;
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tokio_util::sync::CancellationToken;
 
+use super::activity::Activity;
 use super::error::Error;
-use super::session::{SessionInfo, Settings};
+use super::settings::Settings;
 use super::wire::{Decoder, EVENT_XID, Encoder, OpCode, PING_XID, REQUEST_HEADER_BYTES};
 use crate::backend::ephemeral::Change;
 use crate::backend::ephemeral::transport::{Connected, Liveness, Stream, transport_error};
 use crate::backend::policy::ConnectionPolicy;
-use crate::protocol::Result;
+use crate::clock;
+use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
 use crate::url::HostPort;
 
@@ -28,10 +33,20 @@ const MAX_REPLY_BYTES: usize = 256 << 20;
 type Reader = FramedRead<ReadHalf<Box<dyn Stream>>, LengthDelimitedCodec>;
 type Writer = WriteHalf<Box<dyn Stream>>;
 
+/// The default value requests a new session.
+#[derive(Clone, Default)]
+pub struct SessionInfo {
+    pub id: i64,
+    /// The shortest timeout that the session has had.
+    pub timeout: Duration,
+    pub(super) password: Bytes,
+}
+
 /// A connection during its handshake.
 pub struct Socket {
     reader: Reader,
     writer: Writer,
+    opened_at: Instant,
 }
 
 impl Socket {
@@ -40,7 +55,11 @@ impl Socket {
         let reader = LengthDelimitedCodec::builder()
             .max_frame_length(MAX_REPLY_BYTES)
             .new_read(reader);
-        Self { reader, writer }
+        Self {
+            reader,
+            writer,
+            opened_at: clock::now(),
+        }
     }
 
     pub async fn exchange(&mut self, frame: Encoder) -> Result<Decoder> {
@@ -61,6 +80,7 @@ impl Socket {
         let (requests, unsent) = unbounded_channel();
         let client = Arc::new(Client {
             member: member.clone(),
+            activity: Activity::new(session.timeout, self.opened_at).into(),
             session,
             last_zxid: AtomicI64::new(last_zxid),
             liveness: Liveness::new(),
@@ -69,6 +89,7 @@ impl Socket {
             watches: Mutex::default(),
             closed: CancellationToken::new(),
             denied: Notify::new(),
+            reconnect: Notify::new(),
         });
         let close_on_drop = client.closed.clone().drop_guard();
         Connected {
@@ -82,6 +103,9 @@ impl Socket {
                     Err(error) = send_requests(self.writer, unsent, sent) => error,
                     Err(error) = client.receive_replies(self.reader, unanswered) => error,
                     error = client.liveness.monitor(timeout, ping) => error,
+                    () = client.reconnect.notified() => {
+                        BackendError::transient("reconnecting to refresh the session")
+                    }
                 }
             }),
         }
@@ -94,6 +118,7 @@ pub struct Client {
     pub session: SessionInfo,
     pub(super) last_zxid: AtomicI64,
     pub(super) liveness: Liveness,
+    activity: Mutex<Activity>,
     pub(super) max_request_bytes: AtomicUsize,
     requests: UnboundedSender<Unsent>,
     /// By path. A path is watched for either its data or its children, never both.
@@ -101,6 +126,7 @@ pub struct Client {
     closed: CancellationToken,
     /// Notified when an ACL denies a request.
     pub(super) denied: Notify,
+    reconnect: Notify,
 }
 
 enum Recipient {
@@ -117,10 +143,21 @@ struct Unsent {
 
 struct Unanswered {
     xid: i32,
+    sent_at: Instant,
     recipient: Recipient,
 }
 
 impl Client {
+    /// Returns how long the session lasts, provided that a later transaction commits.
+    pub fn time_to_live(&self) -> Duration {
+        self.activity.lock_unpoisoned().time_to_live(clock::now())
+    }
+
+    /// Closes the connection. The next handshake refreshes the session at the leader.
+    pub fn reconnect(&self) {
+        self.reconnect.notify_one();
+    }
+
     pub(super) async fn call(&self, opcode: OpCode, body: Encoder) -> Result<Decoder, Error> {
         let size = REQUEST_HEADER_BYTES + body.as_ref().len();
         let limit = self.max_request_bytes.load(SeqCst);
@@ -191,6 +228,9 @@ impl Client {
                 self.denied.notify_one();
             }
             self.liveness.record_reply();
+            self.activity
+                .lock_unpoisoned()
+                .record_reply(request.sent_at, clock::now());
             self.last_zxid.fetch_max(header.zxid, SeqCst);
             match (request.recipient, header.outcome) {
                 (Recipient::Caller(reply), outcome) => drop(reply.send(outcome.map(|()| frame))),
@@ -209,6 +249,7 @@ async fn send_requests(
     let mut counter = 0;
     let mut batch = Vec::new();
     while unsent.recv_many(&mut batch, MAX_REQUESTS_PER_WRITE).await > 0 {
+        let sent_at = clock::now();
         let mut frames = Encoder::default();
         for Unsent {
             opcode,
@@ -223,7 +264,11 @@ async fn send_requests(
                 _ => counter,
             };
             frames = frames.request(xid, opcode, &body);
-            let _ = sent.send(Unanswered { xid, recipient });
+            let _ = sent.send(Unanswered {
+                xid,
+                sent_at,
+                recipient,
+            });
         }
         write(&mut writer, frames).await?;
     }

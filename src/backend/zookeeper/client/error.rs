@@ -41,6 +41,10 @@ pub enum Error {
         "authentication failed (set a user and a password, or a client certificate; SASL is not supported)"
     )]
     AuthFailed,
+    #[error(
+        "the server's local sessions cannot own ephemeral znodes (set localSessionsUpgradingEnabled=true)"
+    )]
+    EphemeralOnLocalSession,
     #[error("the path's quota is exceeded (raise it with `setquota`)")]
     QuotaExceeded,
     #[error(
@@ -67,6 +71,7 @@ impl Error {
             -114 => Self::InvalidAcl,
             -115 | -124 => Self::AuthFailed,
             -118 => Self::SessionMoved,
+            -120 => Self::EphemeralOnLocalSession,
             -125 => Self::QuotaExceeded,
             code => Self::Other(code),
         })
@@ -82,6 +87,7 @@ impl Error {
                 | Self::NoAuth
                 | Self::InvalidAcl
                 | Self::AuthFailed
+                | Self::EphemeralOnLocalSession
                 | Self::QuotaExceeded
                 | Self::TooLarge { .. }
         )

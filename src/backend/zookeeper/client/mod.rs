@@ -7,11 +7,14 @@
 //! * A request is never repeated, and a watch is never restored on a new connection.
 //!
 //! This file has the requests. `session.rs` opens a connection, and `connection.rs` serves it.
+//! `activity.rs` explains how long a session can be relied on.
 
 mod acl;
+mod activity;
 mod connection;
 mod error;
 mod session;
+mod settings;
 mod wire;
 
 use bytes::Bytes;
@@ -21,7 +24,8 @@ pub use self::acl::Acl;
 pub use self::connection::Client;
 pub use self::error::Error;
 use self::error::Result;
-pub use self::session::{Connector, Settings};
+pub use self::session::Connector;
+pub use self::settings::Settings;
 use self::wire::{Decoder, Encoder, OpCode, Stat};
 use crate::backend::ephemeral::Change;
 

@@ -5,63 +5,36 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use tokio::sync::Notify;
 
-use super::connection::{Client, Socket};
+use super::connection::{Client, SessionInfo, Socket};
 use super::error::Error;
+use super::settings::Settings;
 use super::wire::{AUTH_XID, Encoder, OpCode, PING_XID, REQUEST_HEADER_BYTES};
-use crate::backend::ephemeral::transport::{Connected, Credentials, Dialer, Protocol};
+use crate::backend::ephemeral::transport::{Connected, Protocol};
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
 const PROTOCOL_VERSION: i32 = 0;
-const DEFAULT_JUTE_MAXBUFFER: usize = 0xF_FFFF;
-
-#[derive(Clone)]
-pub struct Settings {
-    pub dialer: Dialer,
-    pub credentials: Option<Credentials>,
-    pub lease: Duration,
-    /// The servers' request limit, if the URL states it.
-    pub jute_maxbuffer: Option<usize>,
-}
-
-impl Settings {
-    /// Returns the timeout to request. A holder relies on two thirds of it, which is one lease.
-    pub fn session_timeout(&self) -> Duration {
-        self.lease * 3 / 2
-    }
-
-    pub fn max_request_bytes(&self) -> usize {
-        self.jute_maxbuffer.unwrap_or(DEFAULT_JUTE_MAXBUFFER)
-    }
-
-    /// Returns `<user>:<password>`, with the provider's current password.
-    fn login(&self) -> Option<String> {
-        let Credentials { user, password } = self.credentials.as_ref()?;
-        Some(format!("{user}:{}", password()))
-    }
-}
-
-/// The default value requests a new session.
-#[derive(Clone, Default)]
-pub struct SessionInfo {
-    pub id: i64,
-    pub timeout: Duration,
-    password: Bytes,
-}
 
 pub struct Connector {
     settings: Settings,
     /// The latest connection, whose session the next one resumes.
     previous: Option<Arc<Client>>,
+    /// The shortest timeout that any server has given to that session. A server that restarts or is
+    /// elected applies the first one, and otherwise the latest one counts.
+    shortest_timeout: Duration,
+    /// Notified when a server shortens the session.
+    pub shortened: Arc<Notify>,
 }
 
 impl Connector {
     pub fn new(settings: Settings) -> Self {
         Self {
+            shortest_timeout: settings.session_timeout(),
             settings,
             previous: None,
+            shortened: Arc::default(),
         }
     }
 
@@ -73,17 +46,20 @@ impl Connector {
     }
 
     /// Returns `None` if the previous session has expired.
-    async fn open_session(&self, socket: &mut Socket) -> Result<Option<SessionInfo>> {
+    async fn open_session(&mut self, socket: &mut Socket) -> Result<Option<SessionInfo>> {
         let resumed = self
             .previous
             .as_ref()
             .map(|client| client.session.clone())
             .unwrap_or_default();
+        if self.previous.is_none() {
+            self.shortest_timeout = self.settings.session_timeout();
+        }
         let accepts_read_only_server = false;
         let request = Encoder::default()
             .int(PROTOCOL_VERSION)
             .long(self.last_zxid())
-            .int(self.settings.session_timeout().as_millis() as i32)
+            .int(self.shortest_timeout.as_millis() as i32)
             .long(resumed.id)
             .buffer(resumed.password)
             .boolean(accepts_read_only_server);
@@ -92,8 +68,15 @@ impl Connector {
         let Ok(millis @ 1..) = u64::try_from(reply.int()?) else {
             return Ok(None);
         };
+        let timeout = Duration::from_millis(millis);
+        if self.previous.is_none() {
+            self.shortest_timeout = timeout;
+        } else if timeout < self.shortest_timeout {
+            self.shortest_timeout = timeout;
+            self.shortened.notify_one();
+        }
         Ok(Some(SessionInfo {
-            timeout: Duration::from_millis(millis),
+            timeout: self.shortest_timeout,
             id: reply.long()?,
             password: reply.buffer()?,
         }))
@@ -158,7 +141,7 @@ impl Client {
     /// A server reveals its limit only by disconnecting, so the probe has a session of its own. It
     /// is a ping with padding that the server ignores.
     pub async fn try_raise_limit(&self, settings: &Settings, size: usize) -> Result<bool> {
-        let probe = Connector::new(settings.clone());
+        let mut probe = Connector::new(settings.clone());
         let mut socket = Socket::new(probe.settings.dialer.dial(&self.member, None).await?);
         probe
             .open_session(&mut socket)
