@@ -31,6 +31,11 @@ mod mysql;
 mod postgres;
 #[cfg(feature = "driver")]
 mod redisson;
+#[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres"))]
+#[cfg_attr(not(feature = "postgres"), allow(dead_code))]
+mod relay;
+#[cfg(any(feature = "driver", feature = "mysql", feature = "postgres"))]
+mod short_lease;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 

@@ -10,12 +10,18 @@ use super::rpc::Method;
 use crate::backend::ephemeral::check_version;
 use crate::protocol::{Check, Result};
 
+/// The releases that fixed stale results of linearizable reads. Later series never had the fault.
+const STALE_READ_FIXES: [[u32; 3]; 3] = [[3, 4, 42], [3, 5, 28], [3, 6, 9]];
+
 pub async fn run(connection: &Connection, keys: &Keys) -> Vec<Check> {
     // Some versions reserve these calls for the root user.
     let unknown = |what, error| Check::Warning(format!("cannot check etcd's {what}: {error}"));
     let mut checks = match connection.call(Method::STATUS, ()).await {
         Ok(StatusResponse { version, errors }) => {
-            vec![check_version("etcd", &version, [3, 4]), alarms(&errors)]
+            let mut checks = vec![check_version("etcd", &version, [3, 4])];
+            checks.extend(stale_reads(&version));
+            checks.push(alarms(&errors));
+            checks
         }
         Err(error) => vec![unknown("version and alarms", error)],
     };
@@ -31,6 +37,20 @@ pub async fn run(connection: &Connection, keys: &Keys) -> Vec<Check> {
     );
     checks.push(permissions(connection, keys).await);
     checks
+}
+
+fn stale_reads(version: &str) -> Option<Check> {
+    let numbers: Vec<u32> = version
+        .split(['.', '-', '+'])
+        .map_while(|part| part.parse().ok())
+        .collect();
+    let [major, minor, patch] = STALE_READ_FIXES
+        .into_iter()
+        .find(|fix| numbers.starts_with(&fix[..2]) && numbers[..] < fix[..])?;
+    Some(Check::Warning(format!(
+        "etcd {version} can return stale reads after a member is paused, which can confirm a lost \
+         lock (upgrade to {major}.{minor}.{patch} or later)"
+    )))
 }
 
 fn alarms(errors: &[String]) -> Check {
@@ -92,5 +112,30 @@ async fn permissions(connection: &Connection, keys: &Keys) -> Check {
     match connection.txn(txn).await {
         Ok(_) => Check::Passed("the client may read and write its namespace".to_owned()),
         Err(error) => Check::Failed(format!("cannot read and write the namespace: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_below_the_fix_of_each_series() {
+        for (version, fix) in [
+            ("3.4.41", "3.4.42"),
+            ("3.5.9", "3.5.28"),
+            ("3.5.27", "3.5.28"),
+            ("3.6.0-rc.1", "3.6.9"),
+            ("3.6.8", "3.6.9"),
+        ] {
+            let check = stale_reads(version);
+            assert!(
+                matches!(&check, Some(Check::Warning(text)) if text.contains(fix)),
+                "{version}: {check:?}"
+            );
+        }
+        for version in ["3.4.42", "3.5.28", "3.6.9", "3.6.10", "3.7.0", "4.0.0"] {
+            assert_eq!(stale_reads(version), None);
+        }
     }
 }

@@ -39,8 +39,25 @@ pub struct RangeRequest {
     /// Defaults to the latest revision.
     #[prost(int64, tag = "4")]
     pub revision: i64,
+    #[prost(int32, tag = "6")]
+    pub sort_target: i32,
     #[prost(bool, tag = "8")]
     pub keys_only: bool,
+}
+
+impl RangeRequest {
+    /// Lists keys with their leases, but without their values.
+    ///
+    /// etcd 3.7 answers a `keys_only` range from its index, which has no leases, unless the range
+    /// is sorted by value.
+    pub fn without_values(range: KeyRange) -> Self {
+        const SORT_BY_VALUE: i32 = 4;
+        Self {
+            sort_target: SORT_BY_VALUE,
+            keys_only: true,
+            ..range.into()
+        }
+    }
 }
 
 impl From<KeyRange> for RangeRequest {

@@ -89,10 +89,7 @@ impl Reader {
 
 /// Lists a range without values, then reads the keys that may be nodes at the same revision.
 async fn read_nodes_only(connection: &Connection, range: KeyRange) -> Result<RangeResponse> {
-    let listing = RangeRequest {
-        keys_only: true,
-        ..range.into()
-    };
+    let listing = RangeRequest::without_values(range);
     let RangeResponse { header, kvs } = connection.range(listing).await?;
     let keys = kvs
         .into_iter()

@@ -4,7 +4,9 @@ mod elections;
 mod limits;
 mod safety;
 mod security;
+mod sessions;
 mod traffic;
+mod versions;
 
 use std::io::{Write, read_to_string};
 use std::net::TcpStream;
