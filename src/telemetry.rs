@@ -133,6 +133,10 @@ pub fn renewal_failed(lock: &str, failure: &impl Display) {
     metrics::counter!("lockwright_late_renewals_total").increment(1);
 }
 
+pub fn release_failed(lock: &str, failure: &impl Display) {
+    warn!(lock, %failure, "lock release failed; retrying until the lease ends");
+}
+
 pub fn possible_self_deadlock(lock: &str) {
     warn!(
         target: "lockwright::local",

@@ -117,8 +117,9 @@ impl Guard {
 
     /// Releases the lock and waits until it is available to the next holder.
     ///
-    /// If the backend is unresponsive, this returns after at most
-    /// [`unavailable_after`](crate::Connect::unavailable_after), and retries in the background.
+    /// If the backend is unresponsive or refuses the release, this returns after at most
+    /// [`unavailable_after`](crate::Connect::unavailable_after). The client logs a warning, and
+    /// retries in the background.
     ///
     /// # Errors
     ///

@@ -4,6 +4,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
@@ -15,6 +16,10 @@ use super::{RETRY_DELAY, Session};
 use crate::error::{LossReason, Lost};
 use crate::protocol::{BackendError, MAX_LEASE, Operation, Reply};
 use crate::runtime::{enter_durable_timers, is_thread_exiting, with_timers};
+use crate::telemetry;
+
+/// A refusal usually lasts until an operator acts, so its retries slow down to this interval.
+const MAX_REFUSED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A release that has been sent. If dropped, it continues in the background.
 ///
@@ -87,6 +92,9 @@ impl Session {
 }
 
 /// Retries until the backend replies, or the hold must have expired.
+///
+/// Even a refusal is retried if a task has used the hold: the alternative is to block all other
+/// clients, and an unknown error from a proxy may be temporary.
 async fn release_with_retry(session: &Session, ticket: &Ticket) -> Result<(), Lost> {
     let started = Instant::now();
     let send = || session.backend.call(Operation::Release, &ticket.request);
@@ -101,8 +109,25 @@ async fn release_with_retry(session: &Session, ticket: &Ticket) -> Result<(), Lo
     } else {
         ticket.request.lease
     };
-    while matches!(reply, Err(BackendError::Transient(_))) && started.elapsed() < lifetime {
-        sleep(RETRY_DELAY).await;
+    let was_used = ticket.last_token.load(Relaxed) > 0;
+    let patience = lifetime.min(session.config.unavailable_after);
+    let (mut delay, mut has_warned) = (RETRY_DELAY, false);
+    while let Err(error) = reply {
+        let is_refused = matches!(error, BackendError::Permanent(_));
+        let elapsed = started.elapsed();
+        if was_used && !has_warned && (is_refused || elapsed >= patience) {
+            has_warned = true;
+            telemetry::release_failed(&ticket.request.lock, &error);
+        }
+        if elapsed >= lifetime || (is_refused && !was_used) {
+            break;
+        }
+        sleep(delay).await;
+        delay = if is_refused {
+            MAX_REFUSED_RETRY_DELAY.min(2 * delay)
+        } else {
+            RETRY_DELAY
+        };
         reply = send().await;
     }
     Ok(())
@@ -142,9 +167,9 @@ mod tests {
     use std::sync::atomic::AtomicBool;
     use std::time::Duration;
 
-    use super::renewal::apply_renewal;
     use super::*;
     use crate::engine::SessionConfig;
+    use crate::engine::session::renewal::apply_renewal;
     use crate::protocol::{
         Backend, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request, Result,
     };
