@@ -1,13 +1,21 @@
 //! The connection settings, parsed from a URL.
 
+use std::time::Duration;
+
+use super::abandoned::AbandonedHandshakes;
 use super::keys::Keys;
 use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
+use crate::protocol::BackendError;
 use crate::url::{HostPort, Password, Url};
 
 const DEFAULT_PORT: u16 = 3306;
 const DEFAULT_USER: &str = "root";
+
+/// The pauses after the client has rejected a server's certificate or authentication method.
+const FIRST_REJECTION_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_REJECTION_PAUSE: Duration = Duration::from_secs(60);
 
 pub struct Config {
     pub hosts: Vec<HostPort>,
@@ -17,6 +25,7 @@ pub struct Config {
     #[cfg(feature = "tls")]
     pub tls: Option<super::tls::Tls>,
     pub policy: ConnectionPolicy,
+    pub rejections: AbandonedHandshakes<BackendError>,
     pub client_id: String,
     pub keys: Keys,
 }
@@ -71,6 +80,7 @@ impl Config {
             #[cfg(feature = "tls")]
             tls: super::tls::Tls::from_url(url, ssl_mode)?,
             policy: ConnectionPolicy::for_lease(options.lease),
+            rejections: AbandonedHandshakes::new(FIRST_REJECTION_PAUSE..=LONGEST_REJECTION_PAUSE),
             client_id: options.client_id.clone(),
             keys: Keys::new(&options.namespace),
         })

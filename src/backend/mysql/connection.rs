@@ -1,7 +1,7 @@
 //! One session on a writable server.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::config::Config;
 use super::error::{self, classify, server_code};
-use super::{previous_session, schema};
+use super::{galera, previous_session, schema};
 use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
@@ -51,10 +51,14 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn open(config: &Config, host: &HostPort, ip: IpAddr) -> Result<Self, OpenError> {
+    pub async fn open(
+        config: &Config,
+        host: &HostPort,
+        address: SocketAddr,
+    ) -> Result<Self, OpenError> {
         let conn = timeout(
             config.policy.connect_timeout(),
-            authenticate(config, host, ip),
+            authenticate(config, host, address),
         )
         .await
         .map_err(|_| BackendError::transient("connection timed out"))??;
@@ -94,6 +98,13 @@ impl Connection {
         // The packet also holds a command byte.
         self.max_statement_bytes = max_packet.saturating_sub(2);
         Ok(schema::require_supported_server(&version)?)
+    }
+
+    /// Returns whether other nodes of the server's cluster may accept writes too.
+    pub async fn has_several_writers(&mut self) -> Result<bool> {
+        Ok(galera::has_several_writers(
+            &self.query(galera::VARIABLES).await?,
+        ))
     }
 
     /// Returns the shortest recent response time, which ignores an occasional slow statement.
@@ -162,10 +173,13 @@ async fn within<T>(
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "request timed out"))?
 }
 
-async fn authenticate(config: &Config, host: &HostPort, ip: IpAddr) -> Result<Conn> {
+async fn authenticate(config: &Config, host: &HostPort, address: SocketAddr) -> Result<Conn> {
+    if let Some(error) = config.rejections.recent(address) {
+        return Err(error);
+    }
     let options = OptsBuilder::default()
         .ip_or_hostname(&host.host)
-        .resolved_ips(Some([ip]))
+        .resolved_ips(Some([address.ip()]))
         .tcp_port(host.port)
         // Otherwise the driver switches to a local Unix socket that the server names.
         .prefer_socket(false)
@@ -177,14 +191,23 @@ async fn authenticate(config: &Config, host: &HostPort, ip: IpAddr) -> Result<Co
     let connect = async {
         #[cfg(feature = "tls")]
         if let Some(tls) = &config.tls {
-            return tls.connect(options).await;
+            return tls.connect(options, address).await;
         }
         Conn::new(options).await
     };
     // The driver panics if the server selects a plugin that it was built without, such as ed25519.
-    AssertUnwindSafe(connect)
-        .catch_unwind()
-        .await
-        .map_err(|_| error::unsupported_authentication("the account's plugin is not supported"))?
-        .map_err(classify)
+    let error = match AssertUnwindSafe(connect).catch_unwind().await {
+        Ok(Ok(conn)) => {
+            config.rejections.forget(address);
+            return Ok(conn);
+        }
+        // The server has completed the handshake.
+        Ok(Err(error @ Error::Server(_))) => return Err(classify(error)),
+        Ok(Err(error)) => classify(error),
+        Err(_) => error::unsupported_authentication("the account's plugin is not supported"),
+    };
+    if let BackendError::Permanent(_) = error {
+        config.rejections.record(address, error.clone());
+    }
+    Err(error)
 }

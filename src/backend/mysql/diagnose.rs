@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use mysql_async::Row;
 
-use super::MySqlBackend;
+use super::{MySqlBackend, galera};
 use crate::protocol::{BackendError, Check, Result};
 
 /// With a shorter timeout, an ordinary replica outage makes replication asynchronous.
@@ -52,7 +52,11 @@ pub async fn run(backend: &MySqlBackend) -> Result<Vec<Check>> {
         }),
         check_permissions(backend).await?,
         settings.check_durability(),
-        settings.check_replication(),
+        if backend.worker.reaches_several_writers() {
+            Check::Failed(galera::SEVERAL_WRITERS.to_owned())
+        } else {
+            settings.check_replication()
+        },
     ])
 }
 

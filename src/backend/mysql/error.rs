@@ -7,6 +7,7 @@ use crate::protocol::BackendError;
 pub const TABLE_EXISTS: u16 = 1050;
 pub const DEADLOCK: u16 = 1213;
 pub const PROCEDURE_EXISTS: u16 = 1304;
+pub const TLS_REQUIRED: u16 = 3159;
 
 /// The errors that are worth a retry on a new connection, besides SQLSTATE classes 08 (connection),
 /// 40 (rollback) and 70 (interrupted).
@@ -32,6 +33,22 @@ const TRANSIENT_CODES: &[u16] = &[
     4031, // disconnected for inactivity
 ];
 
+/// What proxies report when they have no working server, with the SQLSTATE of a general error.
+const PROXY_CODES: &[u16] = &[
+    1105, // unknown error: Vitess for an unavailable tablet, and RDS Proxy
+    1907, // ProxySQL: query timeout
+    1927, // MaxScale: lost the connection to the server
+    // The codes of the client library, which proxies pass on.
+    2002, // cannot connect through a socket
+    2003, // cannot connect
+    2006, // the server has gone away
+    2013, // lost the connection
+    2055, // lost the connection, with a system error
+    9001, // ProxySQL: timed out connecting to the hostgroup
+    9002, // ProxySQL: too many failures connecting to the hostgroup
+    9501, // RDS Proxy: timed out waiting for a connection
+];
+
 pub fn server_code(error: &Error) -> Option<u16> {
     match error {
         Error::Server(error) => Some(error.code),
@@ -50,6 +67,11 @@ pub fn classify(error: Error) -> BackendError {
         error => error.to_string(),
     };
     match error {
+        // rustls needs the certificate's key even if it verifies nothing else.
+        _ if message.contains("UnsupportedCertVersion") => BackendError::permanent(
+            "TLS handshake failed: a certificate is not X.509 version 3 \
+             (reissue it with a subjectAltName, or set ssl-mode=DISABLED)",
+        ),
         #[cfg(feature = "tls")]
         error if super::tls::is_tls_error(&error) => BackendError::Permanent(format!(
             "TLS handshake failed: {message} (check the URL options ssl-mode, ca, tls_name, cert and key)"
@@ -83,10 +105,12 @@ fn classify_server_error(
             " (grant SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database)"
         }
         1049 => " (create the database)",
+        1129 => " (see max_connect_errors in docs/backends/mysql.md)",
         1153 => " (raise max_allowed_packet)",
         1665 => " (set binlog_format to ROW or MIXED)",
-        3159 => " (enable lockwright's `tls` feature and set ssl-mode)",
+        &TLS_REQUIRED => " (enable lockwright's `tls` feature and set ssl-mode)",
         _ if TRANSIENT_CODES.contains(code)
+            || PROXY_CODES.contains(code)
             || matches!(state.get(..2), Some("08" | "40" | "70")) =>
         {
             return BackendError::transient(message);

@@ -11,12 +11,14 @@
 //!
 //! Start with `sql/mysql/README.md`, then `worker.rs`.
 
+mod abandoned;
 mod batch;
 mod config;
 mod connection;
 mod diagnose;
 mod error;
 mod expiry;
+mod galera;
 mod inspect;
 mod jobs;
 mod keys;

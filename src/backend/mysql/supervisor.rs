@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::config::Config;
 use super::connection::{Connection, OpenError};
 use super::expiry::Reaper;
+use super::galera;
 use super::jobs::{Job, JobQueue, Responder};
 use super::sweep::Sweeper;
 use super::worker::Worker;
@@ -30,6 +31,7 @@ pub struct Handle {
     /// The hosts, for error messages.
     address: String,
     is_connected: Arc<AtomicBool>,
+    reaches_several_writers: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
@@ -44,6 +46,7 @@ impl Handle {
             sweeper: Sweeper::new(),
             reaper: Reaper::default(),
             is_connected: Arc::default(),
+            reaches_several_writers: Arc::default(),
             rotation: AddressRotation::default(),
             last_error: BackendError::transient("not connected yet"),
         };
@@ -51,6 +54,7 @@ impl Handle {
             jobs,
             address: hosts.join(","),
             is_connected: supervisor.is_connected.clone(),
+            reaches_several_writers: supervisor.reaches_several_writers.clone(),
             task: tokio::spawn(supervisor.run()),
         }
     }
@@ -67,6 +71,11 @@ impl Handle {
     pub fn is_connected(&self) -> bool {
         self.is_connected.load(Relaxed)
     }
+
+    /// Returns whether any connection so far has shown that. See [`galera`].
+    pub fn reaches_several_writers(&self) -> bool {
+        self.reaches_several_writers.load(Relaxed)
+    }
 }
 
 impl Drop for Handle {
@@ -82,6 +91,7 @@ struct Supervisor {
     sweeper: Sweeper,
     reaper: Reaper,
     is_connected: Arc<AtomicBool>,
+    reaches_several_writers: Arc<AtomicBool>,
     rotation: AddressRotation,
     last_error: BackendError,
 }
@@ -92,8 +102,14 @@ impl Supervisor {
         let mut has_connected = false;
         loop {
             match self.connect().await {
-                Ok(connection) => {
+                Ok(Primary {
+                    connection,
+                    is_one_of_several,
+                }) => {
                     has_connected = true;
+                    if is_one_of_several && !self.reaches_several_writers.swap(true, Relaxed) {
+                        tracing::warn!("{}", galera::SEVERAL_WRITERS);
+                    }
                     let started = Instant::now();
                     self.last_error = self.serve(connection).await;
                     if started.elapsed() > self.config.policy.response_timeout() {
@@ -117,7 +133,7 @@ impl Supervisor {
         }
     }
 
-    async fn connect(&mut self) -> Result<Connection> {
+    async fn connect(&mut self) -> Result<Primary> {
         let mut attempt = pin!(find_primary(&mut self.config, &self.rotation));
         loop {
             match timeout(CONNECTION_WAIT, &mut attempt).await {
@@ -140,10 +156,31 @@ impl Supervisor {
     }
 }
 
+struct Primary {
+    connection: Connection,
+    /// Whether the same URL may have led other clients to another writable server.
+    is_one_of_several: bool,
+}
+
+impl Primary {
+    async fn open(
+        config: &Config,
+        host: &HostPort,
+        address: SocketAddr,
+        has_alternatives: bool,
+    ) -> Result<Self, OpenError> {
+        let mut connection = Connection::open(config, host, address).await?;
+        Ok(Self {
+            is_one_of_several: has_alternatives && connection.has_several_writers().await?,
+            connection,
+        })
+    }
+}
+
 /// Tries each address once. The hosts rotate, so one whose session has failed is tried last.
 ///
 /// Addresses are not raced: the server blocks a client host that abandons too many handshakes.
-async fn find_primary(config: &mut Config, rotation: &AddressRotation) -> Result<Connection> {
+async fn find_primary(config: &mut Config, rotation: &AddressRotation) -> Result<Primary> {
     let mut failures = Vec::new();
     for host in config.hosts.clone() {
         config.hosts.rotate_left(1);
@@ -151,11 +188,12 @@ async fn find_primary(config: &mut Config, rotation: &AddressRotation) -> Result
             failures.push(error);
             Vec::new()
         });
+        let has_alternatives = config.hosts.len() > 1 || galera::are_several_servers(&addresses);
         for address in rotation.sort(addresses) {
-            match Connection::open(config, &host, address.ip()).await {
-                Ok(connection) => {
+            match Primary::open(config, &host, address, has_alternatives).await {
+                Ok(primary) => {
                     rotation.move_to_back(address);
-                    return Ok(connection);
+                    return Ok(primary);
                 }
                 Err(OpenError::ReadOnly) => {}
                 Err(OpenError::Failed(error)) => failures.push(error),

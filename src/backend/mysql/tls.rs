@@ -1,19 +1,29 @@
 //! Maps `ssl-mode` and the common TLS options to the driver, which configures rustls itself.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use mysql_async::{ClientIdentity, Conn, DriverError, Error, IoError, OptsBuilder, SslOpts};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::{self, RootCertStore};
 
+use super::abandoned::AbandonedHandshakes;
 use super::config::SslMode;
+use super::error::{TLS_REQUIRED, server_code};
 use crate::error::ConnectError;
 use crate::tls::TlsOptions;
 use crate::url::Url;
 
+/// While a server without TLS denies access, how long until it is asked for TLS again.
+const FIRST_RECHECK_PAUSE: Duration = Duration::from_secs(60);
+const LONGEST_RECHECK_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
 pub struct Tls {
     options: TlsOptions,
     mode: SslMode,
+    /// The driver can only find out that a server has no TLS by abandoning a handshake.
+    servers_without_tls: AbandonedHandshakes<()>,
 }
 
 impl Tls {
@@ -36,32 +46,53 @@ impl Tls {
             _ if options.skips_verification => SslMode::Required,
             _ => SslMode::Verified,
         };
-        Ok(Some(Self { options, mode }))
+        Ok(Some(Self {
+            options,
+            mode,
+            servers_without_tls: AbandonedHandshakes::new(
+                FIRST_RECHECK_PAUSE..=LONGEST_RECHECK_PAUSE,
+            ),
+        }))
     }
 
     pub fn verifies_server(&self) -> bool {
         self.mode == SslMode::Verified
     }
 
-    pub async fn connect(&self, plain: OptsBuilder) -> Result<Conn, Error> {
+    pub async fn connect(&self, plain: OptsBuilder, server: SocketAddr) -> Result<Conn, Error> {
+        if self.servers_without_tls.recent(server).is_none() {
+            match self.connect_encrypted(plain.clone()).await {
+                Err(Error::Driver(DriverError::NoClientSslFlagFromServer))
+                    if self.mode == SslMode::Preferred =>
+                {
+                    self.servers_without_tls.record(server, ());
+                }
+                result => return result,
+            }
+        }
+        let result = Conn::new(plain).await;
+        // A login resets the server's count. A lost connection may be a restart that enables TLS.
+        let may_offer_tls = match &result {
+            Err(error) => server_code(error).is_none_or(|code| code == TLS_REQUIRED),
+            Ok(_) => true,
+        };
+        if may_offer_tls {
+            self.servers_without_tls.forget(server);
+        }
+        result
+    }
+
+    async fn connect_encrypted(&self, plain: OptsBuilder) -> Result<Conn, Error> {
         // The driver uses the default provider, and panics if two are linked and none is installed.
         if CryptoProvider::get_default().is_none() {
             #[allow(deprecated, reason = "ring needs only a C compiler to build")]
             let _ = ring::default_provider().install_default();
         }
         let encrypted = plain
-            .clone()
             .ssl_opts(self.driver_options())
             // IAM and LDAP authentication send the password itself.
             .enable_cleartext_plugin(self.mode == SslMode::Verified);
-        match Conn::new(encrypted).await {
-            Err(Error::Driver(DriverError::NoClientSslFlagFromServer))
-                if self.mode == SslMode::Preferred =>
-            {
-                Conn::new(plain).await
-            }
-            result => result,
-        }
+        Conn::new(encrypted).await
     }
 
     /// The driver reads the files for each connection, which picks up rotated certificates.

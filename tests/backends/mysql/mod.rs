@@ -2,7 +2,12 @@
 
 mod connection;
 mod failures;
+#[cfg(feature = "cli")]
+mod galera;
+#[cfg(feature = "tls")]
+mod handshakes;
 mod polling;
+mod proxies;
 mod renewals;
 mod replication;
 mod schema;
