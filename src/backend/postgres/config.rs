@@ -46,6 +46,8 @@ pub struct Config {
     pub policy: ConnectionPolicy,
     /// Overrides that of the policy.
     connect_timeout: Option<Duration>,
+    /// The URL states that no pooler shares the session with other clients.
+    pub has_own_session: bool,
     pub client_id: String,
 }
 
@@ -73,6 +75,8 @@ impl Config {
             ));
         }
         let connect_timeout = take_connect_timeout(url)?;
+        // Prisma's name for a transaction pooler.
+        let is_pooled = url.take_choice("pgbouncer", &[("true", true), ("false", false)])?;
         take_redundant_options(url)?;
         let startup = take_startup_options(url, &options.client_id)?;
         Ok(Self {
@@ -85,6 +89,7 @@ impl Config {
             startup,
             policy: ConnectionPolicy::for_lease(options.lease),
             connect_timeout,
+            has_own_session: is_pooled == Some(false),
             client_id: options.client_id.clone(),
         })
     }
@@ -136,12 +141,10 @@ fn take_connect_timeout(url: &mut Url) -> Result<Option<Duration>, ConnectError>
 
 /// Accepts the values that allow what the client does anyway.
 fn take_redundant_options(url: &mut Url) -> Result<(), ConnectError> {
-    let options: [(&str, &[&str]); 4] = [
+    let options: [(&str, &[&str]); 3] = [
         ("target_session_attrs", &["any", "read-write", "primary"]),
         ("gssencmode", &["disable", "prefer"]),
         ("sslnegotiation", &["postgres"]),
-        // Prisma's switch for unnamed statements.
-        ("pgbouncer", &["true", "false"]),
     ];
     for (name, values) in options {
         url.take_choice(

@@ -18,14 +18,30 @@ const TRANSIENT_CLASSES: &[&str] = &[
     "57", // operator intervention, such as a shutdown
 ];
 
-/// PgBouncer reports every failure as a protocol violation, so only the text identifies these.
+/// The codes that poolers use for all their own errors, most of which are temporary.
+const POOLER_STATES: &[SqlState] = &[
+    SqlState::PROTOCOL_VIOLATION, // PgBouncer
+    SqlState::SYSTEM_ERROR,       // PgCat and Odyssey
+    SqlState::INTERNAL_ERROR,     // Pgpool-II and Supavisor
+];
+
+/// Only the text identifies a pooler's refusal of a login. In lowercase.
 const POOLER_REFUSALS: &[&str] = &[
     "authentication failed",
+    "failed to authenticate",
+    "invalid format for user",
     "login rejected",
+    "no pool configured",
+    "no pool_hba.conf entry",
     "no such database",
     "no such user",
-    "SSL required",
+    "no tenant identifier",
+    "not in tenant allow_list",
+    "ssl connection is required",
+    "ssl required",
+    "tenant/user",
     "unsupported startup parameter",
+    "user not found",
 ];
 
 pub fn classify(error: Error) -> BackendError {
@@ -39,6 +55,7 @@ pub fn classify(error: Error) -> BackendError {
     if TRANSIENT_CLASSES
         .iter()
         .any(|class| code.starts_with(class))
+        || POOLER_STATES.contains(db_error.code())
     {
         BackendError::transient(db_error.message())
     } else if *db_error.code() == SqlState::INSUFFICIENT_PRIVILEGE {
@@ -87,8 +104,9 @@ impl From<BackendError> for StartupError {
 fn classify_startup(error: Error) -> BackendError {
     if let Some(db_error) = error.as_db_error() {
         let message = db_error.message();
-        if *db_error.code() == SqlState::PROTOCOL_VIOLATION
-            && POOLER_REFUSALS.iter().any(|text| message.contains(text))
+        let lowercase = message.to_lowercase();
+        if POOLER_STATES.contains(db_error.code())
+            && POOLER_REFUSALS.iter().any(|text| lowercase.contains(text))
         {
             return BackendError::permanent(message);
         }

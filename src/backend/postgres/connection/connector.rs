@@ -30,6 +30,7 @@ const STAGGER: Duration = Duration::from_millis(100);
 struct ServerStatus {
     is_read_only: bool,
     client_port: Option<i32>,
+    process_id: i32,
     installed_version: i32,
     /// The wait event of this client's statement in an earlier session, if one is still running.
     blocked_on: Option<String>,
@@ -121,9 +122,14 @@ impl Connector {
             let schema = self
                 .step(schema::prepare(executor, status.installed_version))
                 .await?;
-            let listen = format!("LISTEN \"{}\"", keys::channel(&self.config.client_id));
-            self.step(async { executor.script(&listen).await.map_err(classify) })
-                .await?;
+            // In a shared session, `LISTEN` would outlast this client and notify other applications.
+            let is_listening = self.config.has_own_session
+                || executor.announced_process_id().await == Some(status.process_id);
+            if is_listening {
+                let listen = format!("LISTEN \"{}\"", keys::channel(&self.config.client_id));
+                self.step(async { executor.script(&listen).await.map_err(classify) })
+                    .await?;
+            }
             // Otherwise the next session cannot see whether this one is blocked, so its socket has
             // to be counted like that of a stalled handshake.
             if status.tracks_activities {
@@ -131,7 +137,8 @@ impl Connector {
             }
             Ok::<_, BackendError>(SessionInfo {
                 schema,
-                is_direct: status.client_port == Some(socket.local_port.into()),
+                is_direct: is_listening && status.client_port == Some(socket.local_port.into()),
+                is_listening,
                 is_encrypted: socket.is_encrypted(),
                 verifies_server: self.config.encryption.verifies_server(),
             })
@@ -229,7 +236,7 @@ async fn read_status(executor: &Executor) -> Result<ServerStatus> {
             SELECT coalesce(wait_event, 'none') FROM pg_stat_get_activity(NULL)
             WHERE starts_with(query, $1) AND pid <> pg_backend_pid() AND state = 'active'
                 AND wait_event_type IS DISTINCT FROM 'Client' LIMIT 1),
-            current_setting('track_activities')::boolean",
+            current_setting('track_activities')::boolean, pg_backend_pid()",
         schema::INSTALLED_VERSION
     );
     let row = executor.query_row(&sql, &executor.tag).await?;
@@ -239,6 +246,7 @@ async fn read_status(executor: &Executor) -> Result<ServerStatus> {
         installed_version: row.try_get(2).map_err(classify)?,
         blocked_on: row.try_get(3).map_err(classify)?,
         tracks_activities: row.try_get(4).map_err(classify)?,
+        process_id: row.try_get(5).map_err(classify)?,
     })
 }
 

@@ -15,6 +15,7 @@
 mod batch;
 mod connector;
 mod dispatcher;
+mod process_id;
 mod session;
 mod socket;
 mod stalled;

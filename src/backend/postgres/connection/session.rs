@@ -10,6 +10,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Row};
 
+use super::process_id;
 use super::socket::{Socket, SocketState};
 use crate::backend::postgres::config::Config;
 use crate::backend::postgres::error::{StartupError, classify};
@@ -24,6 +25,8 @@ pub struct SessionInfo {
     pub schema: SchemaVersion,
     /// Whether the server sees this client's own port. If not, a pooler may drop notifications.
     pub is_direct: bool,
+    /// False behind a pooler, whose sessions may serve other applications.
+    pub is_listening: bool,
     pub is_encrypted: bool,
     /// Whether a TLS handshake checks the server's certificate.
     pub verifies_server: bool,
@@ -102,6 +105,11 @@ pub struct Executor {
 }
 
 impl Executor {
+    /// Returns the process ID that the server, or a pooler, announced at login.
+    pub async fn announced_process_id(&self) -> Option<i32> {
+        process_id::announced_to(&self.client).await
+    }
+
     /// Runs several statements in one transaction.
     pub async fn script(&self, sql: &str) -> Result<(), tokio_postgres::Error> {
         self.client
