@@ -57,6 +57,13 @@ pub enum LockError {
 }
 
 impl LockError {
+    /// Returns the error for a request that declares another size than the `actual` one.
+    pub(crate) fn limit_mismatch(name: &str, declared: u32, actual: u32) -> Self {
+        Self::Refused(format!(
+            "semaphore {name:?} is in use with {actual} permits, not {declared} (use the same size in every client)"
+        ))
+    }
+
     /// Returns whether repeating the same call may succeed.
     ///
     /// [`Lost`](Self::Lost) is not retryable: the caller must decide whether to redo the work.

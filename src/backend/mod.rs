@@ -17,6 +17,8 @@
 //!
 //! Start with `memory`, which states the locking rules in plain Rust.
 
+#[cfg(test)]
+mod detach_tests;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod ephemeral;
 #[cfg(feature = "etcd")]

@@ -61,7 +61,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// Returns [`LockError::Refused`] if this is not a semaphore, `permits` is out of range, or the
+    /// Returns [`LockError::Refused`] if this is not a semaphore, `permits` is out of range, the
+    /// semaphore is held or resized under another declared size, or the
     /// backend is not Redis, PostgreSQL, MySQL or memory. After any other error, it is safe to retry.
     ///
     /// # Examples
@@ -108,6 +109,11 @@ impl Lock {
             .await?
         {
             Reply::Size(size) => Ok(size),
+            Reply::LimitMismatch(limit) => Err(LockError::limit_mismatch(
+                &request.lock,
+                request.limit,
+                limit,
+            )),
             other => Err(codec::unexpected_reply(&format!("{other:?}")).into()),
         }
     }

@@ -164,7 +164,8 @@ pub enum Operation {
     Revoke,
     /// Moves the hold of the ticket in `owner` to this ticket, with at most `permits` permits.
     Transfer,
-    /// Makes `permits` the size of the semaphore that clients declare with `limit`.
+    /// Makes `permits` the size of the semaphore that clients declare with `limit`. Replies
+    /// `LimitMismatch` if it is resized, or else held, under another limit.
     Resize,
     /// Reads a semaphore's current size.
     ReadSize,
@@ -184,7 +185,8 @@ impl Operation {
             Self::Reenter => "enter",
             Self::Renew => "renew",
             Self::Assign => "assign",
-            Self::Keep | Self::Detach => "keep",
+            Self::Keep => "keep",
+            Self::Detach => "detach",
             Self::Release => "release",
             Self::Revoke => "end",
             Self::Transfer => "transfer",

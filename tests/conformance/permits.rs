@@ -86,3 +86,39 @@ pub async fn semaphore_is_resized_while_in_use(backend: &Backend) -> Result {
     let _both = (unused.lock().await?, with_timeout(unused.lock()).await?);
     Ok(())
 }
+
+pub async fn resize_with_another_size_is_refused(backend: &Backend) -> Result {
+    let [one, other] = backend.clients().await;
+    // The quote and the backslash must survive any SQL literal.
+    let name = r"it's \a";
+    let (pool, stray) = (one.semaphore(name, 8), other.semaphore(name, 4));
+    pool.resize(8).await?;
+    let first = pool.lock().await?;
+    let expected = stray.try_lock().await.expect_err("another size");
+    let assert_refused = async |size| match stray.resize(size).await {
+        Err(error @ LockError::Refused(_)) => assert_eq!(error.to_string(), expected.to_string()),
+        outcome => panic!("resizing to {size}: {outcome:?}"),
+    };
+    assert_refused(1).await;
+
+    pool.resize(2).await?;
+    let second = pool.lock().await?;
+    // A resize to the declared size would remove the override.
+    for size in [1, 4] {
+        assert_refused(size).await;
+        assert!(pool.try_lock().await?.is_none());
+    }
+
+    first.unlock().await?;
+    second.unlock().await?;
+    wait_until_no_locks(&one).await?;
+    assert_refused(1).await;
+    assert_eq!(pool.available_permits().await?, 2);
+
+    // The declared size can change once the override is removed, even if it is already in use.
+    let _guard = stray.lock().await?;
+    pool.resize(8).await?;
+    stray.resize(3).await?;
+    assert_eq!(stray.available_permits().await?, 2);
+    Ok(())
+}

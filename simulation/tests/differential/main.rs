@@ -1,6 +1,7 @@
 //! Sends the same random script calls to two implementations and compares the results.
 
 mod batches;
+mod readers;
 mod real_redis;
 mod script_versions;
 mod workload;

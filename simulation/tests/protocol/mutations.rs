@@ -63,7 +63,7 @@ fn client_never_rechecks() {
 
 #[test]
 fn script_upgrade_reuses_the_token() {
-    let script = mutate_script(" or is_upgrade then", " then");
+    let script = mutate_script("wants_exclusive and state.used_permits <", "false and 0 <");
     assert_detected(&script, None, Faults::NoneWithReentry, LockKind::ReadWrite);
 }
 
@@ -76,8 +76,8 @@ fn script_tokens_ignore_the_clock() {
 #[test]
 fn script_release_discards_the_token() {
     let script = mutate_script(
-        "caller_ticket, kept_ticket(caller_ticket)) > 0",
-        "caller_ticket, kept_ticket(caller_ticket), 'token') > 0",
+        "'HDEL', KEYS[1], ARGV[2],",
+        "'HDEL', KEYS[1], 'token', ARGV[2],",
     );
     let violation =
         find_violation(&script, None, [0].into_iter()).expect("the checker missed the bug");
@@ -88,17 +88,14 @@ fn script_release_discards_the_token() {
 fn script_try_bypasses_the_queue() {
     let script = mutate_script(
         "is_reentry or not head",
-        "is_reentry or not head or operation == 'try'",
+        "is_reentry or not head or request.operation == 'try'",
     );
     assert_detected(&script, None, Faults::None, LockKind::Semaphore);
 }
 
 #[test]
 fn script_crashed_head_blocks_the_queue() {
-    let script = mutate_script(
-        "write_hold(state, liveness, lease, state.holds[head.ticket])",
-        "",
-    );
+    let script = mutate_script("add_hold(lock, { ticket = head.ticket,", "--");
     assert_detected(
         &script,
         None,
@@ -109,20 +106,20 @@ fn script_crashed_head_blocks_the_queue() {
 
 #[test]
 fn script_kept_hold_stays_with_its_client() {
-    let script = mutate_script("'%0/kept'", "'%0'");
+    let script = mutate_script("return (ticket:gsub('^[^:]*', '%0/kept'))", "return ticket");
     assert_detected(&script, None, Faults::None, LockKind::Fair);
 }
 
 #[test]
 fn script_renewal_needs_memory() {
-    let script = mutate_script("redis.call('HDEL', lock_key, caller_ticket) -- first", "--");
+    let script = mutate_script("redis.call('HDEL', lock.key, request.ticket) -- also", "--");
     assert_detected(&script, None, Faults::OutOfMemory, LockKind::Fair);
 }
 
 #[test]
 fn script_queue_never_expires() {
     let script = mutate_script(
-        "redis.call('PEXPIRE', queue_key, format_int(QUEUE_TTL))",
+        "redis.call('PEXPIRE', queue_key, ('%d'):format(QUEUE_TTL))",
         "",
     );
     assert_detected(&script, None, Faults::Crashes, LockKind::Fair);

@@ -89,7 +89,7 @@ fn assert_detected(script: &str, expected: &str) {
 #[test]
 fn detects_a_multi_lock_that_ignores_holders() {
     let script = mutate_script(
-        "has_holds or redis.call('EXISTS', KEYS[i + 1]) == 1",
+        "has_holds or redis.call('EXISTS', lock.queue_key) == 1",
         "false",
     );
     assert_detected(&script, "conflict on");
@@ -108,7 +108,7 @@ fn detects_a_semaphore_with_an_extra_permit() {
 fn detects_a_writer_that_ignores_cached_readers() {
     let script = mutate_script(
         "state.used_permits + permits",
-        "state.used_permits + (hold.permits == '1' and 0 or hold.permits)",
+        "state.used_permits + (hold.permits == '1' and 0 or permits)",
     );
     assert_detected(&script, "stale cached value");
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, advance};
 use super::{MemoryBackend, Server};
 use crate::backend::redis::scripts::{self, Script};
 use crate::protocol::Operation::{
-    self, Acquire, Keep, Reenter, Release, Renew, Revoke, TryAcquire,
+    self, Acquire, Detach, Keep, Reenter, Release, Renew, Resize, Revoke, TryAcquire,
 };
 use crate::protocol::{
     ALL_PERMITS, BackendHandle, Event, Kind, LockInfo, Reply, Request, TicketInfo, codec,
@@ -40,6 +40,7 @@ async fn random_operations_have_the_same_outcome() {
 
     let operations = [
         Acquire, Acquire, Acquire, Acquire, TryAcquire, Reenter, Renew, Keep, Release, Revoke,
+        Detach, Resize,
     ];
     let mut harness = Harness::new();
     let mut reply_kinds = BTreeSet::new();
@@ -56,13 +57,18 @@ async fn random_operations_have_the_same_outcome() {
             advance(Duration::from_millis(pause)).await;
 
             let recent = &requests[requests.len().saturating_sub(4 * CLIENTS)..];
-            let reply = harness.call(pick(&operations), &pick(recent)).await;
+            let request = pick(recent);
+            let operation = match pick(&operations) {
+                Resize if request.limit == ALL_PERMITS || lock % 4 == 1 => Acquire,
+                operation => operation,
+            };
+            let reply = harness.call(operation, &request).await;
             reply_kinds.insert(reply.split(' ').next().unwrap().to_owned());
         }
     }
     assert_eq!(
         reply_kinds.len(),
-        7,
+        8,
         "every kind of reply should occur: {reply_kinds:?}"
     );
 }

@@ -70,16 +70,7 @@ impl LockState {
             Operation::Release => self.release(caller),
             Operation::Revoke => self.revoke(caller.ticket()),
             Operation::Transfer => self.transfer(caller),
-            Operation::Resize => {
-                let Request {
-                    limit,
-                    permits: size,
-                    ..
-                } = caller.request;
-                self.resized = Some(Resized { limit, size });
-                self.settle();
-                Reply::Size(size)
-            }
+            Operation::Resize => self.resize(&caller.request),
             Operation::ReadSize => Reply::Size(self.size(caller.request.limit)),
         }
     }
@@ -239,6 +230,22 @@ impl LockState {
             None => Reply::NotHeld,
         };
         self.dequeue(ticket);
+        self.settle();
+        reply
+    }
+
+    /// A lock stores one size. Replacing that of another limit would lift it for the other clients.
+    fn resize(&mut self, request: &Request) -> Reply {
+        let (limit, size) = (request.limit, request.permits);
+        self.expire_holds();
+        let held_limit = self.limit().filter(|limit| *limit < ALL_PERMITS);
+        let reply = match self.resized.map(|resized| resized.limit).or(held_limit) {
+            Some(current) if current != limit => Reply::LimitMismatch(current),
+            _ => {
+                self.resized = (size != limit).then_some(Resized { limit, size });
+                Reply::Size(size)
+            }
+        };
         self.settle();
         reply
     }

@@ -23,6 +23,7 @@ mod inspect;
 mod jobs;
 mod keys;
 mod poll;
+mod precondition;
 mod previous_session;
 mod schema;
 mod supervisor;

@@ -15,6 +15,7 @@ use super::expiry::Reaper;
 use super::inspect;
 use super::jobs::{Call, Inspection, Job, JobQueue, Responder};
 use super::poll::Poller;
+use super::precondition;
 use super::sweep::Sweeper;
 use super::tickets::Tickets;
 use crate::protocol::{BackendError, Event, Operation, Reply, Request, Result, codec};
@@ -117,6 +118,13 @@ impl<'a> Worker<'a> {
                 Job::Call(call) => match self.tickets.cached_reply(call.operation, &call.request) {
                     Some(reply) => drop(call.reply.send(Ok(reply))),
                     None => {
+                        let key = self.config.keys.qualify(&call.request.lock);
+                        if let Some(sql) =
+                            precondition::statements(call.operation, &key, &call.request)
+                        {
+                            self.run_batch(calls).await?;
+                            return self.run_alone(call, &sql).await;
+                        }
                         owner_bytes += call.request.owner_or_ticket().len();
                         calls.push(call);
                     }
@@ -133,6 +141,21 @@ impl<'a> Worker<'a> {
             }
         }
         self.run_batch(calls).await
+    }
+
+    /// Executes a call that has a precondition, in a transaction of its own.
+    async fn run_alone(&mut self, call: Call, sql: &str) -> Result<()> {
+        match precondition::execute(&mut self.connection, sql).await {
+            Ok(reply) => {
+                // A larger size may admit one of the client's own waiters.
+                if self.tickets.waits_for(&call.request.lock) {
+                    self.poller.poll_now();
+                }
+                self.complete(call, &reply);
+                Ok(())
+            }
+            Err(error) => respond(call.reply, Err(error)),
+        }
     }
 
     /// Executes the calls together or, if the server refuses that, one by one.

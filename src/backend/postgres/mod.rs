@@ -16,6 +16,7 @@ mod error;
 mod events;
 mod keys;
 mod maintenance;
+mod precondition;
 mod schema;
 
 use std::sync::Arc;

@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::session::Executor;
+use crate::backend::postgres::precondition;
 use crate::backend::postgres::schema::{LOCK_BATCH_V2, LOCK_V1, SchemaVersion};
 use crate::protocol::{BackendError, HANDOFF_LEASE, Operation, Request, Result};
 
@@ -22,10 +23,13 @@ pub struct LockCall {
     operation: Operation,
     /// The arguments of `lockwright.lock_v2`.
     params: Vec<String>,
+    /// Replaces that function on version 2, for an operation with a precondition.
+    statements: Option<String>,
 }
 
 impl LockCall {
     pub fn new(operation: Operation, key: String, request: &Request) -> Self {
+        let statements = precondition::statements(operation, &key, request);
         let params = vec![
             operation.wire_name().to_owned(),
             key,
@@ -36,7 +40,11 @@ impl LockCall {
             request.owner_or_ticket().to_owned(),
             HANDOFF_LEASE.as_millis().to_string(),
         ];
-        Self { operation, params }
+        Self {
+            operation,
+            params,
+            statements,
+        }
     }
 }
 
@@ -48,7 +56,8 @@ pub struct Job {
 impl Job {
     /// A transfer fails while a fenced transaction is open, and would abort the others each time.
     fn is_batchable(&self) -> bool {
-        matches!(&self.command, Command::Lock(call) if call.operation != Operation::Transfer)
+        matches!(&self.command, Command::Lock(call)
+            if call.operation != Operation::Transfer && call.statements.is_none())
     }
 
     fn params(&self) -> impl Iterator<Item = &str> {
@@ -61,6 +70,13 @@ impl Job {
         let result = match (&self.command, schema) {
             (Command::Query { sql, params }, _) => executor.query(sql, params).await,
             (Command::Lock(call), SchemaVersion::V1) => executor.query(LOCK_V1, &call.params).await,
+            (
+                Command::Lock(LockCall {
+                    statements: Some(sql),
+                    ..
+                }),
+                SchemaVersion::V2,
+            ) => executor.transaction(sql).await,
             (Command::Lock(_), SchemaVersion::V2) => {
                 executor
                     .query_array(LOCK_BATCH_V2, self.params().collect())

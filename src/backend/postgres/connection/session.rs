@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Row};
+use tokio_postgres::{AsyncMessage, Client, Row, SimpleQueryMessage};
 
 use super::process_id;
 use super::socket::{Socket, SocketState};
@@ -117,6 +117,18 @@ impl Executor {
             .await
     }
 
+    /// Runs several statements in one transaction, and returns the first column of their last row.
+    pub async fn transaction(&self, sql: &str) -> Result<Vec<String>> {
+        let sql = format!("{} {sql}", self.tag);
+        let messages = self.client.simple_query(&sql).await;
+        let messages = messages.map_err(|error| self.on_error(error))?;
+        let last = messages.iter().rev().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.get(0),
+            _ => None,
+        });
+        Ok(last.map(unescape).into_iter().collect())
+    }
+
     /// Runs a statement with text parameters, and returns its first column without NULLs.
     pub async fn query(&self, sql: &str, params: &[String]) -> Result<Vec<String>> {
         let escaped: Vec<_> = params.iter().map(|param| escape(param)).collect();
@@ -153,12 +165,14 @@ impl Executor {
         self.client
             .query_typed(&sql, params)
             .await
-            .inspect_err(|error| {
-                if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
-                    self.became_read_only.notify_one();
-                }
-            })
-            .map_err(classify)
+            .map_err(|error| self.on_error(error))
+    }
+
+    fn on_error(&self, error: tokio_postgres::Error) -> BackendError {
+        if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+            self.became_read_only.notify_one();
+        }
+        classify(error)
     }
 }
 

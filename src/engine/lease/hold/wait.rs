@@ -126,7 +126,11 @@ impl Hold {
                     }
                     return match rejection {
                         Reply::Deadlock => Err(LockError::Deadlock),
-                        Reply::LimitMismatch(limit) => Err(self.limit_mismatch(limit)),
+                        Reply::LimitMismatch(limit) => Err(LockError::limit_mismatch(
+                            &self.ticket.request.lock,
+                            self.ticket.request.limit,
+                            limit,
+                        )),
                         Reply::Size(size) => Err(self.too_heavy(size)),
                         _ => Ok(None),
                     };
@@ -199,14 +203,6 @@ impl Hold {
         let Request { lock, permits, .. } = &self.ticket.request;
         LockError::Refused(format!(
             "invalid weight {permits}: semaphore {lock:?} has been resized to {size}"
-        ))
-    }
-
-    fn limit_mismatch(&self, actual: u32) -> LockError {
-        let request = &self.ticket.request;
-        LockError::Refused(format!(
-            "semaphore {:?} is in use with {actual} permits, not {} (use the same size in every client)",
-            request.lock, request.limit
         ))
     }
 }

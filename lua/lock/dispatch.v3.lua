@@ -1,0 +1,90 @@
+--[[
+  Runs each request that has no reply yet, in order. An operation is a function of a lock and a
+  request, and returns its reply.
+]]
+
+local OPERATIONS = {
+  acquire = acquire,
+  wait = acquire,
+  try = acquire,
+  enter = acquire,
+  renew = renew,
+  keep = keep,
+  detach = detach,
+  release = release,
+  ['end'] = revoke,
+  transfer = transfer,
+  resize = resize,
+  size = read_size,
+}
+
+-- Returns what the requests of a batch share about one lock.
+local function open_lock(batch, index)
+  local key = KEYS[2 * index - 1]
+  local hash = batch.deferred[key]
+  return {
+    key = key,
+    queue_key = KEYS[2 * index],
+    now_us = read_clock(batch),
+    now_ms = math.floor(read_clock(batch) / 1000),
+    hash = hash ~= true and hash, -- the current contents of the hash, if they have been read
+    state = false, -- see includes/state.v3.lua
+    searches = 0, -- see queue_position
+  }
+end
+
+local function read_request(start, offset)
+  local ticket, terms = ticket_at(start, offset), ARGV[start + 2]
+  local permits, limit, lease, owner = terms:match('^(%d+) (%d+) (%d+) (.*)$')
+  return {
+    operation = ARGV[start],
+    ticket = ticket,
+    permits = permits,
+    limit = limit,
+    lease = lease,
+    owner = owner,
+    token_floor = tonumber(ARGV[start + 3]),
+    entry = ticket .. ' ' .. terms, -- its form in the queue
+  }
+end
+
+-- In a batch, an error becomes the reply to its request alone.
+local function run_isolated(operation, lock, request)
+  local succeeded, result = pcall(operation, lock, request)
+  if succeeded then
+    return result
+  end
+  local message = tostring(type(result) == 'table' and result.err or result)
+  -- The request may have stopped halfway. OOM is only ever raised before the first write.
+  if not message:find('OOM') then
+    lock.state, lock.hash = nil, nil
+  end
+  return 'error ' .. message
+end
+
+local function run_group(batch, start, first, last)
+  local operation = OPERATIONS[ARGV[start]] or error('unknown operation ' .. ARGV[start])
+  for index = first, last do
+    if not batch.replies[index] then
+      local key, request = KEYS[2 * index - 1], read_request(start, index - first)
+      local lock = batch.locks[key] or open_lock(batch, index)
+      batch.locks[key] = lock
+      batch.replies[index] = KEYS[3] and run_isolated(operation, lock, request) or operation(lock, request)
+    end
+  end
+end
+
+if ARGV[1] == 'all' then
+  local locks, requests = {}, {}
+  for index = 1, #KEYS / 2 do
+    locks[index], requests[index] = open_lock(this_call, index), read_request(1, index - 1)
+  end
+  return acquire_all(locks, requests)
+end
+
+this_call.locks = {}
+for_each_group(run_group, this_call)
+for _, lock in pairs(this_call.locks) do
+  summarize_readers(lock)
+end
+return KEYS[3] and this_call.replies or this_call.replies[1]

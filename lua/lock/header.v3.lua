@@ -1,0 +1,28 @@
+--[[
+  The lock script, version 3. A lock is a number of permits, the leased holds on them, and a FIFO
+  queue of waiters. An exclusive or write lock takes all permits, a read lock takes one, and a
+  semaphore takes as many as requested.
+
+  One call runs a batch of requests, with the same result as running each lock's requests in order.
+
+  KEYS, two per request:
+    <prefix>{<name>}         the hash of holds (see includes/hold.v3.lua)
+    <prefix>{<name>}:queue   the list of waiters (see includes/queue.v3.lua)
+
+  ARGV, groups of requests that differ only in lock and ticket, separated by an empty string:
+    operation     see dispatch.v3.lua
+    ticket        <client>:<number>, unique to one attempt, which makes requests idempotent
+    terms         <permits> <limit> <lease ms> <owner>. An empty owner is not reentrant. A leading
+                  zero on the lease requests short waiter timeouts
+    token floor   a lower bound for a new fencing token. A negative value is the negated token that
+                  another Redlock server has issued
+    ticket...     one for each further request of the group
+
+  Reply:
+    For a lone request, its reply or error. For a batch, an array with a reply or `error <message>`
+    per request.
+
+  An operation that needs a key with another application's data fails with WRONGTYPE, and leaves
+  that data unchanged.
+]]
+

@@ -1,0 +1,77 @@
+--[[
+  The hash of holds:
+
+    token       the start of the last token range
+    <ticket>    <expiry ms> <permits>[/<limit>] <since ms> <owner>
+    size:0      <expiry ms> 0/<declared limit> <since ms> <size>, only for a resized semaphore
+    readers:0   see readers.v3.lua
+
+  Reentrancy needs no counter: each acquisition adds a field with the same owner and its own lease,
+  and the lock is free when the last field is gone. Only semaphores store a limit. A field with zero
+  permits is not a hold but the liveness lease of the queue head (see operations/acquire.v3.lua).
+
+  At maxmemory, a script may write only if its first write needs no memory. An operation that must
+  work there starts with HDEL or LREM, even if that removes nothing.
+]]
+
+-- Shaped like a ticket with no permits, so that version 1 skips it.
+local SIZE_FIELD = 'size:0'
+local SUMMARY_FIELD = 'readers:0'
+-- The most holds on one lock. It bounds the time for which a scan of the hash blocks the server.
+local MAX_HOLDERS = 10000
+
+-- Aborts the request with the error code that Redis uses for a key of another type.
+local function reject_foreign_data()
+  error('WRONGTYPE the key does not hold lock state', 0)
+end
+
+-- Tells a lock's hash from another application's. The clock has had 16 digits since 2001.
+local function is_token(value, now_us)
+  return (#value == 16 or now_us < 1e15) and value:find('^%d+$')
+end
+
+-- A hold or request without an owner counts as its own owner.
+local function owner_of(hold)
+  return hold.owner == '' and hold.ticket or hold.owner
+end
+
+-- Returns the field name of a kept hold. It belongs to no client, so a delayed acquire or renewal
+-- cannot change it, and its expiry is not mistaken for a client crash.
+local function kept_ticket(ticket)
+  return (ticket:gsub('^[^:]*', '%0/kept'))
+end
+
+-- Returns nil if the value is missing or in another format. Numbers that are only written back
+-- stay strings, because formatting a number is slow.
+local function parse_hold(ticket, value)
+  local expiry, permits, limit, since, owner = (value or ''):match('^(%d+) (%d+)/?(%d*) (%d+) (.*)$')
+  return expiry and {
+    ticket = ticket,
+    permits = permits,
+    limit = limit == '' and ALL_PERMITS or limit,
+    owner = owner,
+    since = since,
+    expires_at = tonumber(expiry),
+  }
+end
+
+-- Returns the hold if it has permits and has not expired.
+local function if_live(lock, hold)
+  return hold and hold.permits ~= '0' and hold.expires_at > lock.now_ms and hold
+end
+
+-- Stores a hold or liveness lease that ends `lease` ms from now, together with the lock's token.
+-- Every operation writes its holds here. `previous` is the ticket's existing hold, if a delayed
+-- call must not shorten it.
+local function write_hold(lock, token, hold, lease, previous)
+  hold.expires_at = math.max(lock.now_ms + lease, previous and previous.expires_at or 0)
+  hold.since = previous and previous.since or hold.since or format_int(lock.now_ms)
+  local share = hold.limit == ALL_PERMITS and hold.permits or hold.permits .. '/' .. hold.limit
+  local value = format_int(hold.expires_at) .. ' ' .. share .. ' ' .. hold.since .. ' ' .. hold.owner
+  redis.call('HSET', lock.key, 'token', token, hold.ticket, value)
+  -- The slack between the two TTLs saves most writes.
+  if redis.call('PTTL', lock.key) < lease + QUEUE_TTL then
+    redis.call('PEXPIRE', lock.key, format_int(lease + HASH_TTL))
+  end
+end
+

@@ -1,0 +1,124 @@
+--[[
+  The fair queue: a list with one entry per waiting ticket, in arrival order.
+
+    <ticket> <permits> <limit> <lease ms> <owner>
+
+  Waiters join at the tail and are served only from the head. The call that frees permits also hands
+  them off, so a newcomer cannot overtake a waiter, and a waiting writer blocks the readers behind it.
+]]
+
+-- Reading a queue into Lua costs about as much as searching it this many times with LPOS.
+local SEARCHES_PER_INDEX = 24
+
+-- Returns nil if the entry is not a request.
+local function parse_entry(entry)
+  local ticket, permits, limit, lease, owner = entry:match('^([^ :]+:%d%S*) (%d+) (%d+) (%d+) (.*)$')
+  return ticket and { ticket = ticket, permits = permits, limit = limit, lease = lease, owner = owner }
+end
+
+-- Returns the request at the head of the queue, or false if there are no waiters.
+local function queue_head(lock)
+  local entry = redis.call('LINDEX', lock.queue_key, '0')
+  return entry and (parse_entry(entry) or reject_foreign_data())
+end
+
+-- Returns how many ms a waiter has to show that it is alive. Clients of version 1 do not recheck
+-- more often with a short lease, and do not send the leading zero.
+local function waiter_timeout(waiter)
+  return waiter.lease:find('^0') and math.min(HANDOFF_LEASE, math.floor(waiter.lease / 3)) or HANDOFF_LEASE
+end
+
+-- Returns the number of waiters ahead of an entry, or false if it is not queued. LPOS scans the
+-- queue, so a large batch reads it once into an index instead.
+local function queue_position(lock, entry)
+  lock.searches = lock.searches + 1
+  if lock.searches <= SEARCHES_PER_INDEX then
+    return redis.call('LPOS', lock.queue_key, entry)
+  end
+  local index = lock.queue_index
+  if not index then
+    index = { positions = {}, departures = 0 }
+    for number, queued in ipairs(redis.call('LRANGE', lock.queue_key, '0', '-1')) do
+      index.positions[queued] = number - 1
+    end
+    lock.queue_index = index
+  end
+  local indexed = index.positions[entry]
+  if not indexed then
+    index.positions[entry] = 0 -- about to join, so a repetition has to search
+    return false
+  end
+  -- Waiters may have left since, so an indexed position is only a guess.
+  local position = math.max(indexed - index.departures, 0)
+  if redis.call('LINDEX', lock.queue_key, format_int(position)) ~= entry then
+    position = redis.call('LPOS', lock.queue_key, entry)
+    index.departures = position and indexed - position or index.departures
+  end
+  return position
+end
+
+-- Appends a request to the queue, and returns its position. `position` is the result of
+-- queue_position. Even a ticket's first request has to check, as it can arrive after its own retry.
+local function enqueue(lock, request, position)
+  position = position or redis.call('RPUSH', lock.queue_key, request.entry) - 1
+  redis.call('PEXPIRE', lock.queue_key, format_int(QUEUE_TTL))
+  return position
+end
+
+-- Removes a waiter whose entry may have other terms than the current request.
+local function dequeue_ticket(lock, ticket)
+  for _, entry in ipairs(redis.call('LRANGE', lock.queue_key, '0', '-1')) do
+    if entry:match('^%S+') == ticket then
+      redis.call('LREM', lock.queue_key, '1', entry)
+      return
+    end
+  end
+end
+
+-- Loads `lock.state` without the expired holds, unless an earlier request of the batch has.
+--
+-- A client that let a lease expire has probably crashed, and each of its waiters would block the
+-- lock for HANDOFF_LEASE. So they are removed too. One that was only slow receives `gone` and
+-- queues again.
+local function load_state(lock)
+  if lock.state and not lock.state.has_mixed_limits then
+    return lock.state
+  end
+  local state, expired_clients = scan_hash(lock)
+  if expired_clients then
+    for _, entry in ipairs(redis.call('LRANGE', lock.queue_key, '0', '-1')) do
+      if expired_clients[client_of(entry)] and parse_entry(entry) then
+        redis.call('LREM', lock.queue_key, '1', entry)
+      end
+    end
+  end
+  lock.state = state
+  return state
+end
+
+-- Grants the lock to waiters in FIFO order until one does not fit. Returns the new head.
+local function hand_off(lock, head, token_floor)
+  local state, granted, is_contended = lock.state, nil, false
+  while head and can_grant(state, head) and state.holder_count < MAX_HOLDERS do
+    local waiter, channel = head, channel_of(lock, head.ticket)
+    redis.call('LPOP', lock.queue_key)
+    head = queue_head(lock)
+
+    -- Skips a disconnected client. The result of PUBLISH cannot replace this check: in a cluster it
+    -- is 0 even if the message reaches the client through another node.
+    if tonumber(redis.call('PUBSUB', 'NUMSUB', channel)[2]) > 0 then
+      local lease = math.min(waiter_timeout(waiter), tonumber(waiter.lease))
+      local token = grant(lock, waiter, lease, token_floor)
+      granted = granted or {}
+      granted[#granted + 1] = { channel, 'granted ' .. waiter.ticket .. ' ' .. token .. ' ' .. format_int(lease) }
+      is_contended = head ~= false
+    end
+  end
+  -- Waiters that are granted together do not contend with each other.
+  for i = 1, granted and #granted or 0 do
+    local channel, message = granted[i][1], granted[i][2]
+    redis.call('PUBLISH', channel, message .. (is_contended and ' 1 ' or ' 0 ') .. lock.key)
+  end
+  return head
+end
+

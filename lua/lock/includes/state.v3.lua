@@ -1,0 +1,100 @@
+--[[
+  A lock's holds in memory, as `lock.state`. The requests of a batch share it, so they scan the hash
+  once. add_hold and delete_field change both the hash and the state.
+]]
+
+-- Adds a hold to the totals (`sign` is 1) or subtracts it (-1).
+local function count_hold(state, hold, sign)
+  local owner, permits = owner_of(hold), sign * hold.permits
+  local owned = (state.permits_by_owner[owner] or 0) + permits
+  state.permits_by_owner[owner] = owned > 0 and owned or nil
+  state.used_permits = state.used_permits + permits
+  state.holder_count = state.holder_count + sign
+  state.exclusive_count = state.exclusive_count + (hold.permits == hold.limit and sign or 0)
+end
+
+-- Records a hold or liveness lease that is in the hash.
+local function remember(state, hold)
+  if hold.permits == '0' then
+    state.liveness_leases[hold.ticket] = hold
+    return
+  end
+  -- One owner can mix limits. Which of them remains after a release takes another scan to tell.
+  if state.holder_count > 0 and state.limit ~= hold.limit then
+    state.has_mixed_limits = true
+  end
+  state.holds[hold.ticket], state.limit = hold, hold.limit
+  count_hold(state, hold, 1)
+end
+
+local function forget(state, ticket)
+  if state.holds[ticket] then
+    count_hold(state, state.holds[ticket], -1)
+    state.holds[ticket] = nil
+  elseif state.liveness_leases[ticket] then
+    state.liveness_leases[ticket] = nil
+  end
+end
+
+-- Turns a request into a hold or liveness lease, which replaces any that the ticket has.
+local function add_hold(lock, request, lease)
+  local state = lock.state
+  write_hold(lock, state.token, request, lease, state.holds[request.ticket])
+  forget(state, request.ticket)
+  remember(state, request)
+end
+
+-- Deletes a ticket's hold or liveness lease, and returns whether it existed.
+local function delete_field(lock, ticket)
+  if redis.call('HDEL', lock.key, ticket) == 0 then
+    return false
+  end
+  lock.hash = nil
+  if lock.state then
+    forget(lock.state, ticket)
+  end
+  return true
+end
+
+-- Scans the hash, and deletes the fields that have expired. Returns the state, and the set of
+-- clients that let a lease expire, if any.
+local function scan_hash(lock)
+  local state = {
+    token = '0',
+    holds = {}, -- by ticket
+    holder_count = 0,
+    exclusive_count = 0, -- the holds that have all permits
+    used_permits = 0,
+    permits_by_owner = {},
+    limit = false, -- the permit limit of the current holders
+    liveness_leases = {}, -- by ticket
+  }
+  local hash = lock.hash or redis.call('HGETALL', lock.key)
+  lock.hash = nil
+  local expired_clients, has_foreign_field
+  for i = 1, #hash, 2 do
+    local field, value = hash[i], hash[i + 1]
+    local hold = field ~= 'token' and field:find('^[^ :]+:%d') and parse_hold(field, value)
+    if field == 'token' then
+      state.token = value
+    elseif not hold then
+      has_foreign_field = true
+    elseif field == SUMMARY_FIELD then
+      redis.call('HDEL', lock.key, field)
+    elseif hold.expires_at <= lock.now_ms then
+      redis.call('HDEL', lock.key, field)
+      expired_clients = expired_clients or {}
+      expired_clients[client_of(field)] = true
+      notify(lock, 'gone', field)
+    elseif field == SIZE_FIELD then
+      state.resized = { limit = hold.limit, size = hold.owner }
+    else
+      remember(state, hold)
+    end
+  end
+  if has_foreign_field or (#hash > 0 and not is_token(state.token, lock.now_us)) then
+    reject_foreign_data()
+  end
+  return state, expired_clients
+end
+

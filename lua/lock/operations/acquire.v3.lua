@@ -1,0 +1,118 @@
+--[[
+  acquire   grants the request or queues it. A waiter repeats the call as its periodic recheck, and
+            to confirm a handoff
+  wait      like `acquire`, from a waiter whose next recheck is up to 11 s away
+  try       never queues
+  enter     never queues, and succeeds only if the owner already holds the lock
+
+  KEYS   the hash, the queue
+  ARGV   operation, ticket, <permits> <limit> <lease ms> <owner>, token floor
+
+  Replies:
+    granted <token> <contended>
+    queued <position>   the number of waiters ahead (`acquire` and `wait`)
+    busy                (`try` and `enter`)
+    deadlock            the owner holds permits and would have to wait for more
+    limit <limit>       the holders of this semaphore use a different permit limit
+    size <permits>      the semaphore has been resized below the requested permits
+    full <holders>      the request fits, but the lock has MAX_HOLDERS holds
+
+  Messages:
+    wanted    to the holders if the caller is the first waiter, and to a queue head under check
+    granted   to each waiter that receives the permits of an expired hold
+    gone      for each expired hold
+]]
+
+-- The liveness lease, in ms, of a queue head that rechecks with `wait`.
+local RELAXED_LIVENESS_LEASE = 14000
+
+local function grant_to_caller(lock, request, head)
+  local state = lock.state
+  local is_retry = state.holds[request.ticket]
+  if not is_retry and state.holder_count >= MAX_HOLDERS then
+    return 'full ' .. MAX_HOLDERS
+  end
+  -- At maxmemory, only an exclusive lock on a name that is not in use fails.
+  if is_retry then
+    redis.call('HDEL', lock.key, request.ticket)
+  elseif request.permits ~= ALL_PERMITS or state.holder_count > 0 or next(state.liveness_leases) then
+    redis.call('LREM', lock.queue_key, '1', request.entry)
+  end
+  if head and not is_retry then
+    dequeue_ticket(lock, request.ticket)
+  end
+  local token = grant(lock, request, request.lease, request.token_floor)
+  return 'granted ' .. token .. (head and redis.call('EXISTS', lock.queue_key) == 1 and ' 1' or ' 0')
+end
+
+-- A crashed writer at the head would block the readers behind it for as long as others read. So the
+-- head gets a liveness lease, which only its own client's rechecks extend.
+local function write_liveness_lease(lock, request, head)
+  local is_own = head.ticket == request.ticket
+  local lease = is_own and request.operation == 'wait' and RELAXED_LIVENESS_LEASE or waiter_timeout(head)
+  add_hold(lock, { ticket = head.ticket, permits = '0', limit = ALL_PERMITS, owner = '' }, lease)
+  if not is_own then
+    -- If a delayed call left the head behind, its client does not know the ticket and revokes it.
+    notify(lock, 'wanted', head.ticket)
+  end
+end
+
+local function wait_in_queue(lock, request, head, head_has_lease)
+  local known_position = queue_position(lock, request.entry)
+  local position = enqueue(lock, request, known_position)
+  if not known_position then
+    -- The ticket may have a liveness lease left from an earlier time at the head.
+    if lock.state.liveness_leases[request.ticket] then
+      delete_field(lock, request.ticket)
+    end
+  elseif client_of(head.ticket) == client_of(request.ticket) or not head_has_lease then
+    write_liveness_lease(lock, request, head)
+  end
+
+  if position == 0 then
+    for ticket in pairs(lock.state.holds) do
+      notify(lock, 'wanted', ticket)
+    end
+  end
+  return 'queued ' .. format_int(position)
+end
+
+local function acquire(lock, request)
+  local reply = join_readers(lock, request)
+  if reply then
+    return reply
+  end
+
+  local state = load_state(lock)
+  local head_has_lease = next(state.liveness_leases) ~= nil
+  local head = hand_off(lock, queue_head(lock), request.token_floor)
+
+  local is_reentry = state.permits_by_owner[owner_of(request)] ~= nil
+  if request.operation == 'enter' and not is_reentry then
+    return 'busy'
+  end
+  -- The fairness rule: only a re-entering owner bypasses waiters, or it would wait for itself.
+  local is_next = is_reentry or not head
+  local fits = can_grant(state, request)
+  if state.holds[request.ticket] or (is_next and fits) then
+    return grant_to_caller(lock, request, head)
+  elseif is_reentry then
+    return 'deadlock'
+  elseif conflicting_limit(state, request) then
+    return 'limit ' .. state.limit
+  elseif state.resized and tonumber(request.permits) > tonumber(size_for(state, request)) then
+    return 'size ' .. state.resized.size
+  end
+
+  -- A request that only the queue blocks may never recheck, so it checks on the head at once.
+  if fits and not head_has_lease and not state.holds[head.ticket] then
+    redis.call('HDEL', lock.key, head.ticket) -- for maxmemory
+    write_liveness_lease(lock, request, head)
+    head_has_lease = true
+  end
+  if request.operation == 'try' then
+    return 'busy'
+  end
+  return wait_in_queue(lock, request, head, head_has_lease)
+end
+

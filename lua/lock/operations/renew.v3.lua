@@ -1,0 +1,59 @@
+--[[
+  renew    restarts the lease of a hold, and raises the lock's token to the token floor
+  keep     also separates the hold from its client and owner. It then expires with this lease
+  detach   like `keep`, unless the hold conflicts with another one that is not kept
+
+  KEYS   the hash, the queue. The queue is left out while the cluster slot migrates
+  ARGV   operation, ticket, <permits> <limit> <lease ms> <owner>, token floor
+
+  Replies:
+    granted <token> <contended>
+    gone   the hold has expired or was removed
+    busy   there is such a hold, and nothing was changed (`detach`)
+]]
+
+-- Gives the caller's hold a new lease under the field `new_ticket`, where a retry finds it.
+local function extend(lock, request, new_ticket)
+  local stored = redis.call('HMGET', lock.key, 'token', request.ticket, new_ticket)
+  local hold = if_live(lock, parse_hold(new_ticket, stored[2])) or if_live(lock, parse_hold(new_ticket, stored[3]))
+  if not hold then
+    return 'gone'
+  end
+  if new_ticket ~= request.ticket then
+    hold.owner = '' -- so that it cannot be re-entered
+  end
+  local token = request.token_floor > tonumber(stored[1]) and format_int(request.token_floor) or stored[1]
+
+  redis.call('HDEL', lock.key, request.ticket) -- also for maxmemory
+  write_hold(lock, token, hold, request.lease)
+  lock.state, lock.hash = nil, nil -- a later request of the batch has to scan again
+  local is_contended = not lock.queue_key or redis.call('EXISTS', lock.queue_key) == 1
+  return 'granted ' .. token .. (is_contended and ' 1' or ' 0')
+end
+
+local function renew(lock, request)
+  return extend(lock, request, request.ticket)
+end
+
+local function keep(lock, request)
+  return extend(lock, request, kept_ticket(request.ticket))
+end
+
+-- Whoever resumed a re-entered hold would share the lock, and its token, with the owner.
+local function detach(lock, request)
+  local hash = redis.call('HGETALL', lock.key)
+  local own, has_others, has_exclusive
+  for i = 1, #hash, 2 do
+    local hold = if_live(lock, parse_hold(hash[i], hash[i + 1]))
+    if hold and not hold.ticket:find('/kept:', 1, true) then
+      own = own or hold.ticket == request.ticket
+      has_others = has_others or hold.ticket ~= request.ticket
+      has_exclusive = has_exclusive or hold.permits == ALL_PERMITS
+    end
+  end
+  if own and has_others and has_exclusive then
+    return 'busy'
+  end
+  return keep(lock, request)
+end
+

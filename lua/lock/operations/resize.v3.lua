@@ -1,0 +1,49 @@
+--[[
+  resize   sets the size of the semaphore that clients declare with the request's limit
+  size     reads that size
+
+  KEYS   the hash, the queue
+  ARGV   operation, ticket, <new size> <declared limit> <lease ms> <owner>, token floor
+
+  Replies:
+    size <permits>
+    limit <limit>   the semaphore is resized or held under this other limit (`resize`)
+
+  Messages:
+    granted   to each waiter that fits into a larger size
+]]
+
+local function read_size(lock, request)
+  local state = load_state(lock)
+  hand_off(lock, queue_head(lock), request.token_floor)
+  return 'size ' .. size_for(state, request)
+end
+
+local function resize(lock, request)
+  local DAY = 24 * 3600 * 1000
+  -- Stands in for no expiry. Every version of the script would put a TTL on a hash that has none.
+  local CENTURY = 36500 * DAY
+
+  local state = load_state(lock)
+  -- A lock stores one size. Replacing that of another limit would lift it for the other clients.
+  local limit = state.resized and state.resized.limit or conflicting_limit(state, request) or request.limit
+  if limit ~= request.limit then
+    hand_off(lock, queue_head(lock), request.token_floor)
+    return 'limit ' .. limit
+  end
+
+  if request.permits ~= limit then
+    local token = state.token == '0' and format_int(min_token(lock.now_us, request.token_floor)) or state.token
+    local value = ('%.0f 0/%s %.0f %s'):format(lock.now_ms + CENTURY, limit, lock.now_ms, request.permits)
+    redis.call('HSET', lock.key, 'token', token, SIZE_FIELD, value)
+    redis.call('PEXPIRE', lock.key, format_int(CENTURY))
+    state.token, state.resized = token, { limit = limit, size = request.permits }
+  elseif state.resized then
+    state.resized = nil
+    redis.call('HDEL', lock.key, SIZE_FIELD)
+    redis.call('PEXPIRE', lock.key, format_int(DAY + HASH_TTL)) -- outlasts every lease
+  end
+  hand_off(lock, queue_head(lock), request.token_floor)
+  return 'size ' .. request.permits
+end
+

@@ -1,0 +1,33 @@
+--[[
+  transfer   moves a hold to the caller's ticket, with a new lease and at most the requested permits.
+             This resumes a detached hold or, from a ticket to itself, releases some of its permits
+
+  KEYS   the hash, the queue
+  ARGV   transfer, ticket, <permits> <limit> <lease ms> <source ticket>, token floor
+
+  Replies:
+    granted <token> <contended>
+    gone   the hold has expired, or was transferred to another ticket
+
+  Messages:
+    granted   to each waiter that receives released permits
+]]
+
+local function transfer(lock, request)
+  local state = load_state(lock)
+  -- A retry finds the hold under the caller's ticket.
+  local source = state.holds[request.ticket] or state.holds[request.owner]
+  if source then
+    delete_field(lock, source.ticket)
+    add_hold(lock, {
+      ticket = request.ticket,
+      permits = tonumber(request.permits) < tonumber(source.permits) and request.permits or source.permits,
+      limit = source.limit,
+      owner = '',
+      since = source.since,
+    }, request.lease)
+  end
+  local head = hand_off(lock, queue_head(lock), request.token_floor)
+  return source and 'granted ' .. state.token .. (head and ' 1' or ' 0') or 'gone'
+end
+
