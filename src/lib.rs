@@ -68,8 +68,8 @@
 //! correctness depends on the lock, make the resource check the fencing token: see
 //! [`Guard::token`], [`Guard::fence`] and [`Fenced`].
 //!
-//! The watchdog runs on the client's runtime, and survives blocking tasks only while one worker
-//! thread is free. Run CPU-bound work through [`Guard::with_blocking`].
+//! Renewals and requests continue while one worker thread of the client's runtime is free. A process
+//! that blocks all of them loses its locks, so run CPU-bound work through [`Guard::with_blocking`].
 //!
 //! # Feature flags
 //!

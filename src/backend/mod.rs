@@ -44,10 +44,10 @@ mod zookeeper;
 
 pub use options::BackendOptions;
 
-use crate::clock;
 use crate::error::ConnectError;
 use crate::protocol::BackendHandle;
 use crate::url::{BackendKind, Url};
+use crate::{clock, runtime};
 
 impl BackendKind {
     /// Opens the backend. Connection failures are reported by its first request.
@@ -60,6 +60,9 @@ impl BackendKind {
         if self != Self::Memory {
             clock::ensure_not_paused()?;
         }
+        let _runtime = self
+            .runs_in_background()
+            .then(|| runtime::background().enter());
         let handle = match self {
             Self::Memory => memory::open(&url, options),
             #[cfg(feature = "mysql")]
@@ -94,6 +97,12 @@ impl BackendKind {
         }?;
         url.reject_unused_options(&self.redis_url_options())?;
         Ok(handle)
+    }
+
+    /// Returns whether the backend's tasks run on the background thread, where no application task
+    /// can block them. Waking that thread costs little beside a commit, but much beside a Redis call.
+    fn runs_in_background(self) -> bool {
+        self != Self::Memory && self.transport().is_none()
     }
 
     /// Opens the backend so that it receives the events of every client in the namespace.

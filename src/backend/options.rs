@@ -6,6 +6,7 @@ use crate::error::ConnectError;
 use crate::url::Password;
 
 /// The validated options that all backends share.
+#[derive(Clone)]
 pub struct BackendOptions {
     pub namespace: String,
     /// `<client name>-<16 random hex digits>`, the prefix of every ticket.

@@ -1,16 +1,17 @@
 //! The [`Connect`] builder, and the validation of its options.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use uuid::Uuid;
 
 use super::Client;
 use crate::backend::BackendOptions;
-use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
+use crate::engine::{IdlePolicy, LockTable, OpenStandby, Session, SessionConfig};
 use crate::error::ConnectError;
-use crate::protocol::{Event, Feature, MAX_LEASE, MIN_LEASE, TicketInfo};
+use crate::protocol::{Backend, Event, Feature, MAX_LEASE, MIN_LEASE, TicketInfo};
 use crate::url::{BackendKind, Password, Url};
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(30);
@@ -173,7 +174,7 @@ impl Connect {
     /// # }
     /// ```
     pub fn password(mut self, password: impl Fn() -> String + Send + Sync + 'static) -> Self {
-        self.password = Some(std::sync::Arc::new(password));
+        self.password = Some(Arc::new(password));
         self
     }
 
@@ -253,7 +254,10 @@ impl Connect {
     async fn connect(self) -> Result<Client, ConnectError> {
         let idle_policy = self.idle_policy;
         let settings = self.resolve()?;
-        let backend = settings.kind.open(settings.url, &settings.backend)?;
+        let backend = settings
+            .kind
+            .open(settings.url.clone(), &settings.backend)?;
+        let standby = settings.standby(&backend.backend);
         #[cfg(feature = "metrics")]
         crate::telemetry::describe_metrics();
 
@@ -263,6 +267,9 @@ impl Connect {
             unavailable_after: settings.unavailable_after,
         };
         let session = Session::start(backend, config);
+        if let Some(open) = standby {
+            session.set_standby(open);
+        }
         let check_idle_policy = || match idle_policy {
             IdlePolicy::Retain => session.capabilities().require(Feature::ContentionEvents),
             IdlePolicy::Release => Ok(()),
@@ -307,6 +314,26 @@ impl Connect {
             backend,
             unavailable_after: unavailable_after.unwrap_or(DEFAULT_UNAVAILABLE_AFTER),
         })
+    }
+}
+
+impl Settings {
+    /// Chooses how renewals reach the server while the client's runtime is blocked.
+    fn standby(&self, backend: &Arc<dyn Backend>) -> Option<OpenStandby> {
+        if self.kind.transport().is_some() {
+            // A Redis connection runs on the client's runtime, so this needs one of its own.
+            let (kind, url, mut options) = (self.kind, self.url.clone(), self.backend.clone());
+            options.client_id += ".standby";
+            let open = move || Some(kind.open(url.clone(), &options).ok()?.backend);
+            return Some(Box::new(open));
+        }
+        // Memory leases follow the runtime's clock. If that can be paused, no other thread shares it.
+        let is_pausable = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+        if self.kind == BackendKind::Memory && is_pausable {
+            return None;
+        }
+        let backend = backend.clone();
+        Some(Box::new(move || Some(backend.clone())))
     }
 }
 

@@ -48,6 +48,7 @@ pub use multi::unify_tokens;
 pub use multi::{acquire_all, acquire_any};
 pub use reentry::call_path::CallPath;
 pub use reentry::guard_part::GuardPart;
+pub use session::standby::OpenStandby;
 pub use session::ticket::CacheStatus;
 pub use session::{Session, SessionConfig};
 

@@ -115,6 +115,8 @@ impl Guard {
 
     /// Runs blocking or CPU-bound `work` on tokio's blocking pool, and then releases the lock.
     ///
+    /// While `work` runs, the client's leases are renewed even if every worker thread is blocked.
+    ///
     /// Blocking work cannot be interrupted when the lock is lost, so it should check
     /// [`Held::is_held`] or use the fencing token. It can re-enter the lock through
     /// [`block_on`](crate::block_on).
@@ -150,6 +152,7 @@ impl Guard {
         work: impl FnOnce(Held) -> T + Send + 'static,
     ) -> Result<T, WithError<T>> {
         let runtime = self.session().runtime.clone();
+        let standby = self.session().start_standby();
         let path = self.make_reentrant();
         // The closure owns the guard, so no cancellation can release the lock early.
         let blocking = runtime.spawn_blocking(move || {
@@ -157,6 +160,7 @@ impl Guard {
             let held = scope.held().clone();
             let output = self.is_held().then(|| path.enter(|| work(held.clone())));
             drop((scope, path));
+            drop(standby);
             tokio::spawn(self.finish(held, output))
         });
         let joined = match blocking.await {

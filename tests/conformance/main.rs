@@ -16,6 +16,7 @@ mod runner;
 mod support;
 
 mod admin;
+mod blocked_workers;
 mod cached;
 mod cancellation;
 mod client;

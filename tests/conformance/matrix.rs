@@ -40,6 +40,10 @@ macro_rules! all_cases {
                 lost_guard_does_not_block_reacquiring,
                 max_hold_releases_a_stuck_holder,
             ],
+            blocked_workers: [
+                one_blocked_worker_affects_no_other_task,
+                blocked_runtime_keeps_locks_only_for_blocking_work,
+            ],
             keep_for: [
                 kept_lock_is_held_until_it_expires,
                 keeping_a_read_does_not_affect_other_readers,
@@ -260,6 +264,8 @@ async fn redlock() -> crate::Result {
     crate::identity::ticket_is_not_an_owner(&fresh()).await?;
     crate::fair_lock::waiters_acquire_in_fifo_order(&fresh()).await?;
     crate::admin::force_release_notifies_the_holder(&fresh()).await?;
+    crate::blocked_workers::one_blocked_worker_affects_no_other_task(&fresh()).await?;
+    crate::blocked_workers::blocked_runtime_keeps_locks_only_for_blocking_work(&fresh()).await?;
     crate::cancellation::cancelled_run_releases_the_lock(&fresh()).await?;
     crate::cached::value_is_never_stale(&fresh()).await?;
     crate::keyed_cache::write_invalidates_one_key(&fresh()).await?;

@@ -37,7 +37,7 @@ library_modules! {
     owner = "../../../src/owner.rs";
     protocol = "../../../src/protocol/mod.rs";
     quorum = "../../../src/backend/redlock/quorum/mod.rs";
-    runtime = "../../../src/runtime.rs";
+    runtime = "../../../src/runtime/mod.rs";
     sync = "../../../src/sync.rs";
     telemetry = "../../../src/telemetry.rs";
 }

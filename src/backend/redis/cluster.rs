@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::AbortHandle;
 use futures_util::future::try_join_all;
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::config::{Address, ServerConfig};
@@ -18,6 +18,7 @@ use super::error::contains_any;
 use super::keys::hash_slot;
 use super::scripts::{Route, ScriptCall};
 use crate::protocol::{BackendError, Result};
+use crate::runtime;
 use crate::sync::MutexExt;
 use crate::url::HostPort;
 
@@ -37,7 +38,7 @@ pub struct Cluster {
     config: Box<ServerConfig>,
     map: Arc<Mutex<SlotMap>>,
     refresh_requested: Arc<Notify>,
-    refresher: JoinHandle<()>,
+    refresher: AbortHandle,
 }
 
 struct SlotMap {
@@ -72,7 +73,7 @@ impl Cluster {
         Self {
             config: Box::new(config),
             map,
-            refresher: tokio::spawn(refresher.run(refresh_requested.clone())),
+            refresher: runtime::spawn(refresher.run(refresh_requested.clone())),
             refresh_requested,
         }
     }

@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::AbortHandle;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
@@ -19,6 +19,7 @@ use super::raw_connection::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use super::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result, ServerInfo, codec};
+use crate::runtime;
 
 /// How often the server's role is checked, unless a probe comes first.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -68,7 +69,7 @@ pub struct Connection {
     state: watch::Receiver<State>,
     probe_requested: Arc<Notify>,
     replicas: u8,
-    supervisor: JoinHandle<()>,
+    supervisor: AbortHandle,
 }
 
 impl Connection {
@@ -101,7 +102,7 @@ impl Connection {
             state,
             probe_requested,
             replicas: config.replicas,
-            supervisor: tokio::spawn(supervisor.run(config)),
+            supervisor: runtime::spawn(supervisor.run(config)),
         }
     }
 

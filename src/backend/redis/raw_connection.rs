@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
@@ -12,7 +13,7 @@ use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
 use super::error::{UNSUPPORTED_VERSION, classify, error_code};
 use crate::protocol::{BackendError, Result};
-use crate::runtime::send_now;
+use crate::runtime::{self, send_now};
 use crate::sync::MutexExt;
 
 /// Extra time to read a reply that arrived while this process was busy or paused.
@@ -152,7 +153,8 @@ impl RawConnection {
         let connection = self.clone();
         let written_at = Instant::now();
         // Spawned, because a caller that is never polled again would hold the mutex forever.
-        let wait = tokio::spawn(async move {
+        let (sender, outcome) = oneshot::channel();
+        let wait = async move {
             let mut last = connection.last_wait.lock().await;
             if last.sent_at < written_at {
                 let sent_at = Instant::now();
@@ -164,8 +166,9 @@ impl RawConnection {
                 };
             }
             Ok::<_, BackendError>(last.acknowledged)
-        });
-        let acknowledged = wait
+        };
+        runtime::spawn(async { sender.send(wait.await) });
+        let acknowledged = outcome
             .await
             .map_err(|_| BackendError::transient("the runtime has shut down"))??;
         if acknowledged < required {

@@ -2,6 +2,5 @@
 
 pub mod hold;
 pub mod hold_view;
-mod stall_monitor;
 pub mod waiters;
 pub mod watchdog;

@@ -8,10 +8,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::stall_monitor::Heartbeat;
 use crate::engine::session::renewal::renew;
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::{EarlyRenewal, Session};
+use crate::runtime;
 
 /// The longest pause between two passes. With a short lease it is a quarter of the lease.
 pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,11 +19,10 @@ pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 pub fn spawn(session: &Arc<Session>, early_renewals: UnboundedReceiver<EarlyRenewal>) {
     let watchdog = Watchdog {
         session: Arc::downgrade(session),
-        heartbeat: Heartbeat::register(&session.runtime),
         shortest_lease: session.shortest_lease.subscribe(),
     };
-    tokio::spawn(watchdog.run());
-    tokio::spawn(renew_short_leases(Arc::downgrade(session), early_renewals));
+    runtime::spawn(watchdog.run());
+    runtime::spawn(renew_short_leases(Arc::downgrade(session), early_renewals));
 }
 
 /// Extends handoff leases to full ones, without waiting for the next pass.
@@ -39,14 +38,13 @@ async fn renew_short_leases(
             && ticket.is_held()
             && let Some(session) = session.upgrade()
         {
-            tokio::spawn(renew(session, vec![ticket]));
+            runtime::spawn(renew(session, vec![ticket]));
         }
     }
 }
 
 struct Watchdog {
     session: Weak<Session>,
-    heartbeat: Arc<Heartbeat>,
     shortest_lease: watch::Receiver<Duration>,
 }
 
@@ -55,10 +53,10 @@ impl Watchdog {
         loop {
             let period = WATCHDOG_INTERVAL.min(*self.shortest_lease.borrow_and_update() / 4);
             let next_pass = Instant::now() + period;
-            self.heartbeat.expect_next_within(period);
             let Some(session) = self.session.upgrade() else {
                 return;
             };
+            session.expect_watchdog_within(period);
             // The guard of an overdue hold may live on, but must not block other clients.
             for ticket in session.tickets_where(Ticket::is_overdue) {
                 session.release(&ticket);
@@ -72,7 +70,7 @@ impl Watchdog {
                 ticket.needs_renewal(period) && !ticket.is_renewing.swap(true, Relaxed)
             });
             if !due.is_empty() {
-                tokio::spawn(renew(session.clone(), due));
+                runtime::spawn(renew(session.clone(), due));
             }
             drop(session);
             let _ = timeout_at(next_pass, self.shortest_lease.changed()).await;

@@ -9,11 +9,11 @@ use super::Session;
 use super::renewal::renew;
 use super::ticket::Ticket;
 use crate::protocol::{Event, Operation, Request};
-use crate::telemetry;
+use crate::{runtime, telemetry};
 
 pub fn spawn(session: &Arc<Session>, mut events: UnboundedReceiver<Event>) {
     let session = Arc::downgrade(session);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         while let Some(event) = events.recv().await
             && let Some(session) = session.upgrade()
         {
@@ -41,7 +41,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
                 ticket.was_revoked.store(true, Relaxed);
                 ticket.mark_unconfirmed();
                 // The event may be stale and the ticket granted again, so let a renewal decide.
-                tokio::spawn(renew(session.clone(), vec![ticket]));
+                runtime::spawn(renew(session.clone(), vec![ticket]));
             }
             // The backend also drops the queue entries of a client whose hold has expired.
             session.wake_waiters.notify_waiters();
@@ -55,7 +55,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
             session.for_each_ticket(Ticket::mark_unconfirmed);
             session.wake_waiters.notify_waiters();
             let in_use = session.tickets_where(Ticket::is_in_use);
-            tokio::spawn(renew(session, in_use));
+            runtime::spawn(renew(session, in_use));
         }
     }
 }
@@ -70,6 +70,6 @@ fn deliver(session: &Session, lock: &str, ticket_id: &str, apply: impl FnOnce(&A
     } else if ticket_id.starts_with(&session.config.client_id) {
         let backend = session.backend.clone();
         let request = Request::for_ticket(lock, ticket_id);
-        tokio::spawn(async move { backend.call(Operation::Revoke, &request).await });
+        runtime::spawn(async move { backend.call(Operation::Revoke, &request).await });
     }
 }

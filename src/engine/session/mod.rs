@@ -3,6 +3,7 @@
 pub mod events;
 mod release;
 pub mod renewal;
+pub mod standby;
 pub mod ticket;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{self, unconstrained};
 use tokio::time::{Instant, sleep};
 
+use self::standby::Standby;
 use self::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::{Backend, BackendError, Capabilities, Kind, Reply, Request, Result};
@@ -66,6 +68,7 @@ pub struct Session {
     /// simulations deterministic.
     tickets: Mutex<BTreeMap<u64, Arc<Ticket>>>,
     early_renewals: UnboundedSender<EarlyRenewal>,
+    standby: Standby,
     last_sequence: AtomicU64,
     pub(in crate::engine) started: Instant,
     is_closed: AtomicBool,
@@ -89,6 +92,7 @@ impl Session {
             tickets: Mutex::default(),
             started: Instant::now(),
             early_renewals,
+            standby: Standby::new(),
             last_sequence: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             is_runtime_gone: AtomicBool::new(false),

@@ -8,13 +8,21 @@ use tokio::time::{Instant, sleep};
 
 use super::ticket::Ticket;
 use super::{RETRY_DELAY, Session};
-use crate::protocol::{Operation, Reply, Request, Result, TokenHint};
+use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint};
 use crate::telemetry;
 
 const MAX_CONCURRENT_BATCHES: usize = 1000;
 
 /// Renews `tickets` once and applies the replies.
-pub async fn renew(session: Arc<Session>, mut tickets: Vec<Arc<Ticket>>) {
+pub async fn renew(session: Arc<Session>, tickets: Vec<Arc<Ticket>>) {
+    renew_through(&*session.backend, &session, tickets).await;
+}
+
+pub(super) async fn renew_through(
+    backend: &dyn Backend,
+    session: &Arc<Session>,
+    mut tickets: Vec<Arc<Ticket>>,
+) {
     let batch_size = session.capabilities().renewal_batch_size;
     tickets.sort_by_key(|ticket| ticket.request.lease);
     let batches: Vec<_> = tickets
@@ -22,17 +30,19 @@ pub async fn renew(session: Arc<Session>, mut tickets: Vec<Arc<Ticket>>) {
         .flat_map(|same_lease| same_lease.chunks(batch_size))
         .collect();
     stream::iter(batches)
-        .for_each_concurrent(MAX_CONCURRENT_BATCHES, |batch| renew_batch(&session, batch))
+        .for_each_concurrent(MAX_CONCURRENT_BATCHES, |batch| {
+            renew_batch(backend, session, batch)
+        })
         .await;
 }
 
-async fn renew_batch(session: &Arc<Session>, tickets: &[Arc<Ticket>]) {
+async fn renew_batch(backend: &dyn Backend, session: &Arc<Session>, tickets: &[Arc<Ticket>]) {
     let requests: Vec<_> = tickets
         .iter()
         .map(|ticket| ticket.request.clone())
         .collect();
     let sent_at = tickets[0].now();
-    let replies = session.backend.renew_batch(&requests).await;
+    let replies = backend.renew_batch(&requests).await;
     for (ticket, reply) in tickets.iter().zip(replies) {
         ticket.is_renewing.store(false, Relaxed);
         match reply {

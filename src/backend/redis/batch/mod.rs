@@ -22,14 +22,15 @@ use std::sync::atomic::{
 };
 use std::time::Duration;
 
-use tokio::runtime::{self, Handle};
+use futures_util::future::AbortHandle;
+use tokio::runtime::{Handle, Id};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use self::dispatcher::{Dispatcher, Job, QueuedRequest};
 pub use self::executor::{Executor, LockCommand};
 use crate::protocol::{BackendError, Operation, Reply, Request, Result};
+use crate::runtime;
 
 /// How long a caller on another runtime waits for the dispatcher, whose own runtime may be blocked.
 const FOREIGN_RUNTIME_TIMEOUT: Duration = Duration::from_secs(4);
@@ -40,8 +41,8 @@ pub struct Batcher {
     /// The outstanding requests that may still be waiting in the dispatcher.
     dispatched: Arc<AtomicUsize>,
     jobs: mpsc::UnboundedSender<Job>,
-    dispatcher: JoinHandle<()>,
-    runtime: runtime::Id,
+    dispatcher: AbortHandle,
+    runtime: Id,
 }
 
 /// Counts a request as outstanding. A queued job owns it, so it outlives a cancelled caller.
@@ -71,7 +72,7 @@ impl Batcher {
         let executor = Arc::new(executor);
         let (jobs, receiver) = mpsc::unbounded_channel();
         Self {
-            dispatcher: tokio::spawn(Dispatcher::new(executor.clone()).run(receiver)),
+            dispatcher: runtime::spawn(Dispatcher::new(executor.clone()).run(receiver)),
             executor,
             outstanding: Arc::default(),
             dispatched: Arc::default(),

@@ -3,18 +3,27 @@
 //! fred mistakes an array reply that starts with `message` or `subscribe` for a pub/sub frame, and
 //! then matches all later replies to the wrong commands. A script must therefore never return user
 //! data as its first element.
+//!
+//! fred spawns its I/O task itself, so that task cannot leave a blocked worker. The connection is
+//! abandoned instead, and its replacement runs on the background thread.
 
 use std::collections::BTreeSet;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use ::fred::bytes::Bytes;
 use ::fred::clients::Client;
 use ::fred::error::Error;
-use ::fred::interfaces::{AuthInterface, ClientLike, EventInterface, PubsubInterface};
+use ::fred::interfaces::{
+    AuthInterface, ClientLike, EventInterface, MetricsInterface, PubsubInterface,
+};
 use ::fred::types::config::{self, Config, ConnectionConfig, PerformanceConfig, TcpConfig};
 use ::fred::types::{ClusterHash, ConnectHandle, CustomCommand, RespVersion, Value};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::{broadcast, oneshot, watch};
+use tokio::sync::{Notify, broadcast, oneshot, watch};
 use tokio::task::{AbortHandle, unconstrained};
 use tokio::time::timeout;
 
@@ -22,9 +31,13 @@ use super::pubsub::{Message, subscribe_command};
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::Endpoint;
+use crate::runtime;
 
 /// How many unread messages are buffered. An overflow is handled like a lost connection.
 const MESSAGE_BUFFER_SIZE: usize = 8192;
+
+/// For how many checks of the stall monitor, after the first, the I/O task may ignore its commands.
+const MAX_IGNORED_CHECKS: usize = 2;
 
 #[derive(Clone)]
 pub struct Driver {
@@ -32,6 +45,14 @@ pub struct Driver {
     io_task: AbortHandle,
     changes: watch::Sender<SubscriptionChanges>,
     runtime: Handle,
+    commands: Arc<Commands>,
+}
+
+#[derive(Default)]
+struct Commands {
+    submitted: AtomicUsize,
+    /// Fails the commands that a stranded I/O task holds.
+    abandoned: Notify,
 }
 
 /// A refused subscription gets one more reply than fred expects, which shifts all later replies to
@@ -46,6 +67,8 @@ struct SubscriptionChanges {
 pub struct Subscription {
     messages: broadcast::Receiver<::fred::types::Message>,
     io_task: ConnectHandle,
+    /// Completes if the I/O task is stuck behind a blocked worker.
+    stranded: BoxFuture<'static, ()>,
 }
 
 impl Driver {
@@ -56,18 +79,30 @@ impl Driver {
     ) -> Result<(Self, Subscription), String> {
         let client = build_client(server, endpoint)?;
         // Not `Client::init`, which would leak the task if this future were cancelled.
+        let (messages, commands) = (client.message_rx(), Arc::<Commands>::default());
+        let stalls = runtime::watch_stalls();
+        let (io_task, stranded) = if *stalls.borrow() {
+            let _runtime = runtime::background().enter();
+            (client.connect(), pending().boxed())
+        } else {
+            let stranded = abandon_if_stranded(client.clone(), commands.clone(), stalls);
+            (client.connect(), stranded.boxed())
+        };
         let mut subscription = Subscription {
-            messages: client.message_rx(),
-            io_task: client.connect(),
+            messages,
+            io_task,
+            stranded,
         };
         let driver = Self {
             client,
             io_task: subscription.io_task.abort_handle(),
             changes: watch::Sender::default(),
             runtime: Handle::current(),
+            commands,
         };
         tokio::select! {
             result = driver.handshake(channels) => result.map_err(error_text)?,
+            () = &mut subscription.stranded => return Err("connection lost".to_owned()),
             result = &mut subscription.io_task => {
                 return Err(match result {
                     Ok(Err(error)) => error_text(error),
@@ -103,6 +138,15 @@ impl Driver {
     }
 
     pub async fn send(&self, command: &[&str]) -> Result<Vec<String>, String> {
+        self.commands.submitted.fetch_add(1, Relaxed);
+        tokio::select! {
+            biased;
+            reply = self.dispatch(command) => reply,
+            () = self.commands.abandoned.notified() => Err("connection lost".to_owned()),
+        }
+    }
+
+    async fn dispatch(&self, command: &[&str]) -> Result<Vec<String>, String> {
         let (name, args) = (command[0], &command[1..]);
         if name.ends_with("SUBSCRIBE") {
             Box::pin(self.send_tracked_change(name, args)).await?;
@@ -150,8 +194,8 @@ impl Driver {
         }));
         if (&mut change).now_or_never().is_none() {
             // The timeout ends the task if the socket closes without a reply.
-            self.runtime
-                .spawn(async { timeout(CONNECT_TIMEOUT, change).await });
+            let _runtime = self.runtime.enter();
+            runtime::spawn(async { timeout(CONNECT_TIMEOUT, change).await });
         }
         outcome.await.map_err(|_| "connection lost")?
     }
@@ -181,6 +225,7 @@ impl Subscription {
         let message = tokio::select! {
             message = self.messages.recv() => message.ok()?,
             _ = &mut self.io_task => return None,
+            () = &mut self.stranded => return None,
         };
         Some(Message {
             channel: message.channel.to_string(),
@@ -194,6 +239,31 @@ impl Drop for Subscription {
         // Dropping a fred client neither stops its task nor closes its socket.
         self.io_task.abort();
     }
+}
+
+/// Returns once the I/O task has left commands waiting, and taken none, while a worker is blocked.
+async fn abandon_if_stranded(
+    client: Client,
+    commands: Arc<Commands>,
+    mut stalls: watch::Receiver<bool>,
+) {
+    let (mut taken_before, mut ignored_checks) = (None, 0);
+    while ignored_checks < MAX_IGNORED_CHECKS {
+        if stalls.changed().await.is_err() {
+            return pending().await;
+        }
+        let waiting = client.command_queue_len();
+        let taken = commands.submitted.load(Relaxed).wrapping_sub(waiting);
+        let taken = (*stalls.borrow() && waiting > 0).then_some(taken);
+        let is_stuck = taken.is_some() && taken == taken_before;
+        ignored_checks = if is_stuck { ignored_checks + 1 } else { 0 };
+        taken_before = taken;
+    }
+    tracing::warn!(
+        "a task is blocking a runtime worker, so the connection moves to a background thread \
+         (run blocking work through `with_blocking` or `spawn_blocking`)"
+    );
+    commands.abandoned.notify_waiters();
 }
 
 fn build_client(server: &ServerConfig, endpoint: &Endpoint) -> Result<Client, String> {

@@ -9,16 +9,18 @@ use ::redis::{
     AsyncConnectionConfig, Cmd, ProtocolVersion, PushInfo, PushKind, RedisConnectionInfo,
     RedisError, Value, from_redis_value,
 };
+use futures_util::future::AbortHandle;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinHandle, unconstrained};
+use tokio::task::unconstrained;
 use tokio::time::timeout;
 
 use super::pubsub::{Message, subscribe_command};
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
+use crate::runtime;
 
 /// How many commands can wait to be written.
 const PIPELINE_BUFFER_SIZE: usize = 100_000;
@@ -31,7 +33,7 @@ pub struct Driver {
 
 pub struct Subscription {
     pushes: mpsc::UnboundedReceiver<PushInfo>,
-    io_task: JoinHandle<()>,
+    io_task: AbortHandle,
     /// Keeps the socket open after the last `Driver` is dropped.
     _connection: MultiplexedConnection,
 }
@@ -79,10 +81,10 @@ impl Driver {
                 MultiplexedConnection::new_with_config(&connection_info(server), stream, config)
                     .await
                     .map_err(error_text)?;
-            let io_task = tokio::spawn(io);
+            let io_task = runtime::spawn(io);
             let driver = Self {
                 connection: connection.clone(),
-                io_task: io_task.abort_handle(),
+                io_task: io_task.clone(),
             };
             let subscription = Subscription {
                 pushes,

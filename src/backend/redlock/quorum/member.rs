@@ -9,6 +9,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::time::sleep;
 
 use crate::protocol::{Backend, BackendError, BackendHandle, Event, Operation, Request};
+use crate::runtime;
 use crate::sync::MutexExt;
 
 /// Bounds the memory used for a server that never comes back.
@@ -43,7 +44,7 @@ impl Member {
             backend: Arc::downgrade(&backend),
             releases: Mutex::default(),
         });
-        tokio::spawn(forward_events(events, quorum_events, backlog.clone()));
+        runtime::spawn(forward_events(events, quorum_events, backlog.clone()));
         Self { backend, backlog }
     }
 
@@ -54,14 +55,14 @@ impl Member {
         let request = request.clone();
         let mut call = Box::pin(async move { backend.call(operation, &request).await });
         if (&mut call).now_or_never().is_none() {
-            tokio::spawn(call);
+            runtime::spawn(call);
         }
     }
 
     /// Retries a release in the background, across reconnects.
     pub fn release_eventually(&self, operation: Operation, request: Request) {
         let release = MissedRelease { operation, request };
-        tokio::spawn(self.backlog.clone().deliver(release));
+        runtime::spawn(self.backlog.clone().deliver(release));
     }
 }
 
@@ -88,7 +89,7 @@ impl Backlog {
         let deliveries = releases
             .into_iter()
             .map(|release| self.clone().deliver(release));
-        tokio::spawn(join_all(deliveries));
+        runtime::spawn(join_all(deliveries));
     }
 }
 
@@ -103,7 +104,7 @@ async fn forward_events(
             Event::Granted { lock, ticket, .. } => Event::Recheck { lock, ticket },
             Event::Revoked { .. } => {
                 let quorum_events = quorum_events.clone();
-                tokio::spawn(async move {
+                runtime::spawn(async move {
                     sleep(REVOCATION_DELAY).await;
                     quorum_events.send(event)
                 });

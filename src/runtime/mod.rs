@@ -1,21 +1,62 @@
 //! Integration with tokio, for callers inside and outside a runtime.
+//!
+//! An application task that blocks its worker must not stop a client. So a task that others depend
+//! on either runs on the [`background`] thread, or is started with [`spawn`].
+
+mod stall_monitor;
+mod task;
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::LazyLock;
 
 use futures_util::FutureExt;
+use futures_util::future::{AbortHandle, abortable};
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::task::unconstrained;
 
+#[allow(unused_imports, reason = "only the fred driver needs it")]
+pub(crate) use self::stall_monitor::watch_stalls;
+use self::task::Task;
+
 /// Serves `block_on` and other executors. It starts on first use and never shuts down.
-static FALLBACK_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+static FALLBACK_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("lockwright-sync"));
+
+/// Separate from [`FALLBACK_RUNTIME`], on which an application can spawn tasks that block.
+static BACKGROUND_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("lockwright-io"));
+
+fn start_runtime(thread_name: &str) -> Runtime {
     Builder::new_multi_thread()
         .worker_threads(1)
+        .thread_name(thread_name)
         .enable_all()
         .build()
         .expect("failed to start lockwright's background runtime")
-});
+}
+
+/// Returns the process-wide runtime that runs no application task.
+pub(crate) fn background() -> &'static Handle {
+    BACKGROUND_RUNTIME.handle()
+}
+
+/// Spawns a task on the current runtime that keeps running for as long as one worker is free.
+///
+/// The task is exempt from tokio's cooperative budget. Otherwise a future inside a
+/// `FuturesUnordered` could be left waiting for a wakeup that a blocked worker has deferred.
+pub(crate) fn spawn(future: impl Future + Send + 'static) -> AbortHandle {
+    let runtime = Handle::current();
+    let (future, handle) = abortable(future);
+    let future = future.map(drop);
+    // A single worker has no peer to take over.
+    if runtime.metrics().num_workers() == 1 {
+        runtime.spawn(future);
+    } else {
+        let task = Task::new(unconstrained(future).boxed());
+        stall_monitor::register(&runtime, &task);
+        task.move_to_new_host(&runtime);
+    }
+    handle
+}
 
 /// Runs a future to completion from synchronous code. A background thread renews leases between
 /// calls.

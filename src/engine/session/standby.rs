@@ -1,0 +1,101 @@
+//! Renews leases for `with_blocking` work while the client's runtime cannot.
+//!
+//! The watchdog runs on the client's runtime, so a process whose workers are all blocked loses its
+//! locks and can be replaced. Work on the blocking pool does not need those workers. For as long as
+//! it runs, a task on the background thread takes over whenever the watchdog is late.
+
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use super::Session;
+use super::renewal::renew_through;
+use crate::protocol::Backend;
+use crate::runtime;
+use crate::sync::MutexExt;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How late the watchdog may be. With the shortest lease, this leaves time to connect.
+const TOLERATED_DELAY: Duration = Duration::from_millis(200);
+
+/// Returns a backend that works without the client's runtime. It is called on the background thread.
+pub type OpenStandby = Box<dyn Fn() -> Option<Arc<dyn Backend>> + Send + Sync>;
+
+pub(super) struct Standby {
+    open: OnceLock<OpenStandby>,
+    watchdog_due: Mutex<Instant>,
+    task: Mutex<Weak<StandbyTask>>,
+}
+
+/// Shared by a client's blocking work. Dropping it stops the task and closes its connection.
+pub struct StandbyTask(AbortHandle);
+
+impl Standby {
+    pub fn new() -> Self {
+        Self {
+            open: OnceLock::new(),
+            watchdog_due: Mutex::new(Instant::now()),
+            task: Mutex::default(),
+        }
+    }
+}
+
+impl Session {
+    /// Enables [`start_standby`](Self::start_standby). Only the first call has an effect.
+    pub fn set_standby(&self, open: OpenStandby) {
+        let _ = self.standby.open.set(open);
+    }
+
+    pub fn expect_watchdog_within(&self, period: Duration) {
+        *self.standby.watchdog_due.lock_unpoisoned() = Instant::now() + period;
+    }
+
+    /// Keeps the client's leases renewed, whatever its runtime does, until the result is dropped.
+    pub fn start_standby(self: &Arc<Self>) -> Option<Arc<StandbyTask>> {
+        self.standby.open.get()?;
+        let mut shared = self.standby.task.lock_unpoisoned();
+        let task = shared.upgrade().unwrap_or_else(|| {
+            let task = runtime::background().spawn(stand_by(self.clone()));
+            Arc::new(StandbyTask(task.abort_handle()))
+        });
+        *shared = Arc::downgrade(&task);
+        Some(task)
+    }
+}
+
+impl Drop for StandbyTask {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+async fn stand_by(session: Arc<Session>) {
+    let mut backend = None;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if session.standby.watchdog_due.lock_unpoisoned().elapsed() < TOLERATED_DELAY {
+            continue;
+        }
+        // Regardless of `is_renewing`: that renewal may be stuck in the blocked runtime.
+        let due = session.tickets_where(|ticket| ticket.needs_renewal(Duration::ZERO));
+        if due.is_empty() {
+            continue;
+        }
+        if backend.is_none() {
+            backend = connect(&session).await;
+        }
+        if let Some(backend) = &backend {
+            renew_through(&**backend, &session, due).await;
+        }
+    }
+}
+
+async fn connect(session: &Session) -> Option<Arc<dyn Backend>> {
+    let backend = session.standby.open.get()?()?;
+    // The first ping detects what the server supports. The renewals report any failure.
+    let _ = backend.ping(&session.config.client_id).await;
+    Some(backend)
+}

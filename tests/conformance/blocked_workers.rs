@@ -1,0 +1,167 @@
+//! Application tasks that block the workers of the client's runtime.
+//!
+//! Each case builds its own runtimes, on a thread of its own, and runs in real time.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{join_all, try_join_all};
+use lockwright::{Client, Guard};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::harness::{Backend, with_timeout};
+use crate::{MILLI, Result, SECOND};
+
+const LEASE: Duration = Duration::from_secs(4);
+
+/// What a task does in the poll in which it then blocks. Each wakes other tasks of the client.
+#[derive(Clone, Copy, Debug)]
+enum Traffic {
+    /// On Redis, a single request goes straight to the driver.
+    OneRelease,
+    /// On Redis, these go through the batch dispatcher.
+    SeveralReleases,
+    /// Wakes the watchdog, where a lock can have its own lease.
+    AcquireWithShorterLease,
+    /// On the memory backend, this wakes the task that dispatches events.
+    ForcedRelease,
+}
+
+/// Keeps a thread blocked until it is dropped.
+struct Blocked(#[expect(dead_code, reason = "dropping it ends the wait")] mpsc::Sender<()>);
+
+/// Blocks the calling thread, and passes the means of unblocking it to `report`.
+fn block(report: oneshot::Sender<Blocked>) {
+    let (sender, receiver) = mpsc::channel();
+    drop(report.send(Blocked(sender)));
+    let _ = receiver.recv();
+}
+
+fn runtime(workers: usize) -> Result<Runtime> {
+    let mut builder = Builder::new_multi_thread();
+    Ok(builder.worker_threads(workers).enable_all().build()?)
+}
+
+/// Runs each scenario on a thread outside the caller's runtime.
+fn run_concurrently<T: Send>(
+    inputs: impl IntoIterator<Item = T>,
+    scenario: impl Fn(T) -> Result + Sync,
+) -> Result {
+    thread::scope(|scope| {
+        let scenario = &scenario;
+        let spawn = |input| scope.spawn(move || scenario(input));
+        let threads: Vec<_> = inputs.into_iter().map(spawn).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("the scenario should not panic"))
+    })
+}
+
+async fn connect(url: &str) -> Result<Client> {
+    Ok(Client::connect(url).lease(LEASE).await?)
+}
+
+async fn send_then_block(
+    client: Client,
+    traffic: Traffic,
+    report: oneshot::Sender<Blocked>,
+) -> Result {
+    let name = |index| format!("{traffic:?}-{index}");
+    let mut guards = try_join_all((0..4).map(|index| client.lock(name(index)).lock())).await?;
+    let seen = client.inspect(&name(0)).await?;
+    sleep(300 * MILLI).await; // the client's tasks become idle
+    let mut request = match traffic {
+        Traffic::OneRelease => guards.remove(0).unlock().map(drop).boxed(),
+        Traffic::SeveralReleases => join_all(guards.drain(..).map(Guard::unlock))
+            .map(drop)
+            .boxed(),
+        Traffic::AcquireWithShorterLease => {
+            let lock = client.lock(name(4)).lease(LEASE - SECOND);
+            lock.lock().map(drop).boxed()
+        }
+        Traffic::ForcedRelease => client.force_release(&seen[0]).map(drop).boxed(),
+    };
+    (&mut request).now_or_never();
+    block(report);
+    Ok(())
+}
+
+pub async fn one_blocked_worker_affects_no_other_task(backend: &Backend) -> Result {
+    use Traffic::*;
+    let url = backend.url();
+    let all = [
+        OneRelease,
+        SeveralReleases,
+        AcquireWithShorterLease,
+        ForcedRelease,
+    ];
+    run_concurrently(all, |traffic| {
+        let (application, observer) = (runtime(3)?, runtime(1)?);
+        let client = application.block_on(connect(&url))?;
+        let (held, free) = (format!("{traffic:?}-held"), format!("{traffic:?}-free"));
+        let guard = application.block_on(client.lock(&held).lock())?;
+        observer.block_on(async {
+            let other = connect(&url).await?;
+            let (report, blocked) = oneshot::channel();
+            application.spawn(send_then_block(client.clone(), traffic, report));
+            let _blocked = with_timeout(blocked).await?;
+
+            let attempt = application.spawn(client.lock(&free).try_lock());
+            let unrelated = with_timeout(attempt).await??.expect("the lock is free");
+            sleep(LEASE + SECOND).await;
+            assert_eq!(guard.loss_reason(), None, "{traffic:?}");
+            assert!(other.lock(&held).try_lock().await?.is_none());
+
+            // Requests and events still flow.
+            with_timeout(application.spawn(unrelated.unlock())).await??;
+            let blocker = other.lock(&free).await?;
+            let waiter = application.spawn(client.lock(&free).lock());
+            crate::harness::wait_for_waiters(&other, &free, 1).await?;
+            blocker.unlock().await?;
+            let _guard = with_timeout(waiter).await??;
+            Ok(())
+        })
+    })
+}
+
+/// A hung leader must be replaced. Work in `with_blocking` is not hung, however busy the workers.
+pub async fn blocked_runtime_keeps_locks_only_for_blocking_work(backend: &Backend) -> Result {
+    let url = backend.url();
+    run_concurrently([1, 2], |workers| {
+        let (application, observer) = (runtime(workers)?, runtime(1)?);
+        let client = application.block_on(connect(&url))?;
+        let name = format!("workers-{workers}");
+        let guard = application.block_on(client.lock(&name).lock())?;
+        observer.block_on(async {
+            let other = connect(&url).await?;
+            let (report, working) = oneshot::channel();
+            let work = application.spawn(guard.with_blocking(|_| block(report)));
+            let working = with_timeout(working).await?;
+            let blocked = block_workers(&application, workers).await?;
+            sleep(LEASE + SECOND).await;
+            assert!(other.lock(&name).try_lock().await?.is_none());
+            drop((working, blocked));
+            with_timeout(work).await??;
+
+            let guard = with_timeout(application.spawn(client.lock(&name).lock())).await??;
+            let _blocked = block_workers(&application, workers).await?;
+            let _next = with_timeout(other.lock(&name).lock()).await?;
+            assert!(!guard.is_held());
+            Ok(())
+        })
+    })
+}
+
+async fn block_workers(runtime: &Runtime, count: usize) -> Result<Vec<Blocked>> {
+    let mut all = Vec::new();
+    for _ in 0..count {
+        let (report, blocked) = oneshot::channel();
+        runtime.spawn(async { block(report) });
+        all.push(with_timeout(blocked).await?);
+    }
+    Ok(all)
+}
