@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -16,8 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
 use super::error::Error;
+use super::session_info::SessionInfo;
 use super::settings::Settings;
-use super::wire::{Decoder, EVENT_XID, Encoder, OpCode, PING_XID, REQUEST_HEADER_BYTES};
+use super::wire::{
+    Decoder, EVENT_XID, Encoder, OpCode, PING_XID, REQUEST_HEADER_BYTES, WATCH, request_for,
+};
 use crate::backend::ephemeral::Change;
 use crate::backend::ephemeral::transport::{Connected, Liveness, Stream, transport_error};
 use crate::backend::policy::ConnectionPolicy;
@@ -32,15 +34,6 @@ const MAX_REPLY_BYTES: usize = 256 << 20;
 
 type Reader = FramedRead<ReadHalf<Box<dyn Stream>>, LengthDelimitedCodec>;
 type Writer = WriteHalf<Box<dyn Stream>>;
-
-/// The default value requests a new session.
-#[derive(Clone, Default)]
-pub struct SessionInfo {
-    pub id: i64,
-    /// The shortest timeout that the session has had.
-    pub timeout: Duration,
-    pub(super) password: Bytes,
-}
 
 /// A connection during its handshake.
 pub struct Socket {
@@ -181,7 +174,7 @@ impl Client {
         let watch = watches.entry(path.to_owned()).or_insert_with(|| {
             let _ = self.requests.send(Unsent {
                 opcode,
-                body: super::request_for(path).boolean(super::WATCH),
+                body: request_for(path).boolean(WATCH),
                 recipient: Recipient::Watch(path.to_owned()),
             });
             broadcast::Sender::new(1)

@@ -14,6 +14,7 @@ mod activity;
 mod connection;
 mod error;
 mod session;
+mod session_info;
 mod settings;
 mod wire;
 
@@ -26,12 +27,10 @@ pub use self::error::Error;
 use self::error::Result;
 pub use self::session::Connector;
 pub use self::settings::Settings;
-use self::wire::{Decoder, Encoder, OpCode, Stat};
+use self::wire::{Decoder, Encoder, NO_WATCH, OpCode, Stat, request_for};
 use crate::backend::ephemeral::Change;
 
 const ANY_VERSION: i32 = -1;
-const WATCH: bool = true;
-const NO_WATCH: bool = false;
 
 #[derive(Clone, Copy)]
 pub enum CreateMode {
@@ -145,9 +144,4 @@ impl Client {
             Err(error) => Err(error),
         }
     }
-}
-
-/// Starts the body of a request.
-fn request_for(path: &str) -> Encoder {
-    Encoder::default().buffer(path)
 }

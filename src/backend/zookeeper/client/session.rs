@@ -7,8 +7,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::Notify;
 
-use super::connection::{Client, SessionInfo, Socket};
+use super::connection::{Client, Socket};
 use super::error::Error;
+use super::session_info::SessionInfo;
 use super::settings::Settings;
 use super::wire::{AUTH_XID, Encoder, OpCode, PING_XID, REQUEST_HEADER_BYTES};
 use crate::backend::ephemeral::transport::{Connected, Protocol};

@@ -27,6 +27,10 @@ pub const EVENT_XID: i32 = -1;
 pub const PING_XID: i32 = -2;
 pub const AUTH_XID: i32 = -4;
 
+/// Whether a read request sets a watch.
+pub const WATCH: bool = true;
+pub const NO_WATCH: bool = false;
+
 /// The bytes of a request's ID and opcode.
 pub const REQUEST_HEADER_BYTES: usize = 8;
 
@@ -150,6 +154,11 @@ impl Decoder {
         }
         Ok(self.0.split_to(length))
     }
+}
+
+/// Starts the body of a request.
+pub fn request_for(path: &str) -> Encoder {
+    Encoder::default().buffer(path)
 }
 
 #[cfg(test)]
