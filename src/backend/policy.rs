@@ -4,6 +4,9 @@
 //! remaining two thirds must cover an unanswered request, an unreachable host, and a retry on the
 //! next host. Within that budget the timeouts are as long as possible: abandoning a slow server
 //! only adds a handshake to its load.
+//!
+//! A lock's own lease must not make a slow link unusable. It never shortens the limits of a
+//! handshake, and it shortens the response timeout only as far as the round-trip time allows.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,24 +26,37 @@ const LONG_LEASE: Duration = Duration::from_secs(60);
 /// Leases are rounded up to a multiple of this, which bounds the number that are tracked.
 const LEASE_STEP_MILLIS: u64 = 100;
 
-/// One client's limits. Clones share the record of the leases in use.
+/// A lock's own lease leaves at least this many round trips for a reply.
+const MIN_ROUND_TRIPS: u32 = 3;
+
+/// One client's limits. Clones share their observations.
 #[derive(Clone, Debug)]
 pub struct ConnectionPolicy {
     client_lease: Duration,
+    observed: Arc<Mutex<Observations>>,
+}
+
+#[derive(Debug, Default)]
+struct Observations {
     /// Each lease that is shorter than the client's, and until when a ticket may depend on it.
-    shorter_leases: Arc<Mutex<BTreeMap<Duration, Instant>>>,
+    shorter_leases: BTreeMap<Duration, Instant>,
+    /// The latest one.
+    round_trip: Duration,
 }
 
 impl ConnectionPolicy {
     pub fn for_lease(lease: Duration) -> Self {
         Self {
             client_lease: lease.min(LONG_LEASE),
-            shorter_leases: Arc::default(),
+            observed: Arc::default(),
         }
     }
 
     /// Records a request's lease as in use. A holder or waiter that sends nothing for a whole lease
     /// has expired, so the limits recover after that time.
+    ///
+    /// Call this after the reply to an acquire: until then no ticket depends on the lease, and the
+    /// round-trip time may be out of date.
     #[allow(dead_code, reason = "etcd and ZooKeeper have no lease per lock")]
     pub fn observe(&self, operation: Operation, request: &Request) {
         use Operation::{Acquire, Reenter, Renew, Transfer, TryAcquire};
@@ -51,13 +67,20 @@ impl ConnectionPolicy {
             let lease = Duration::from_millis(millis);
             // A short lease must still count when its request times out and the client reconnects.
             let until = Instant::now() + lease.max(Duration::from_secs(3));
-            self.shorter_leases.lock_unpoisoned().insert(lease, until);
+            let mut observed = self.observed.lock_unpoisoned();
+            observed.shorter_leases.insert(lease, until);
         }
     }
 
+    /// Records how long the server took to reply.
+    #[allow(dead_code, reason = "etcd and ZooKeeper have no lease per lock")]
+    pub fn observe_round_trip(&self, round_trip: Duration) {
+        self.observed.lock_unpoisoned().round_trip = round_trip;
+    }
+
     fn shortest_lease(&self) -> Duration {
-        let mut leases = self.shorter_leases.lock_unpoisoned();
-        while let Some(shortest) = leases.first_entry() {
+        let mut observed = self.observed.lock_unpoisoned();
+        while let Some(shortest) = observed.shorter_leases.first_entry() {
             if *shortest.get() > Instant::now() {
                 return self.client_lease.min(*shortest.key());
             }
@@ -68,13 +91,21 @@ impl ConnectionPolicy {
 
     /// How long a connection with pending requests may go without any reply before it is replaced.
     pub fn response_timeout(&self) -> Duration {
-        (self.shortest_lease() / 6).clamp(Duration::from_secs(1), Duration::from_secs(10))
+        let floor = self.observed.lock_unpoisoned().round_trip * MIN_ROUND_TRIPS;
+        response_timeout_for(self.shortest_lease())
+            .max(floor)
+            .min(self.max_response_timeout())
+    }
+
+    /// The response timeout of the client's own lease, which also applies during a handshake.
+    pub fn max_response_timeout(&self) -> Duration {
+        response_timeout_for(self.client_lease)
     }
 
     /// The time allowed for connecting to one host, before the next one is tried.
     #[allow(dead_code, reason = "a build with only Redis does not call it")]
     pub fn connect_timeout(&self) -> Duration {
-        (self.shortest_lease() / 6).clamp(Duration::from_secs(2), Duration::from_secs(5))
+        (self.client_lease / 6).clamp(Duration::from_secs(2), Duration::from_secs(5))
     }
 
     fn max_retry_delay(&self) -> Duration {
@@ -87,6 +118,10 @@ impl ConnectionPolicy {
             policy: self.clone(),
         }
     }
+}
+
+fn response_timeout_for(lease: Duration) -> Duration {
+    (lease / 6).clamp(Duration::from_secs(1), Duration::from_secs(10))
 }
 
 /// Capped exponential backoff. Jitter keeps clients from reconnecting all at once.
@@ -146,6 +181,22 @@ mod tests {
             if is_renewed {
                 observe(Operation::Renew, 6);
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_lease_leaves_time_for_a_slow_link() {
+        let seconds = Duration::from_secs;
+        let policy = ConnectionPolicy::for_lease(seconds(30));
+        let request = Request {
+            lease: seconds(2),
+            ..Request::for_ticket("a", "b:1")
+        };
+        policy.observe(Operation::Acquire, &request);
+        assert_eq!(policy.connect_timeout(), seconds(5));
+        for (round_trip, timeout) in [(1, 3), (4, 5), (0, 1)] {
+            policy.observe_round_trip(seconds(round_trip));
+            assert_eq!(policy.response_timeout(), seconds(timeout));
         }
     }
 

@@ -56,12 +56,15 @@ impl Connection {
         host: &HostPort,
         address: SocketAddr,
     ) -> Result<Self, OpenError> {
+        let started = Instant::now();
         let conn = timeout(
             config.policy.connect_timeout(),
             authenticate(config, host, address),
         )
         .await
         .map_err(|_| BackendError::transient("connection timed out"))??;
+        // An upper bound, until the first statement replaces it.
+        config.policy.observe_round_trip(started.elapsed());
         let mut connection = Self {
             conn,
             policy: config.policy.clone(),
@@ -78,7 +81,7 @@ impl Connection {
     async fn configure(&mut self) -> Result<(), OpenError> {
         // Ends a blocked statement even if its client never returns. MariaDB's statement timeout is
         // disabled, because it would also interrupt the wait for a replica.
-        let wait = self.policy.response_timeout().as_secs() + 1;
+        let wait = self.policy.max_response_timeout().as_secs() + 1;
         let sql = format!(
             "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION',
                 autocommit = 1, completion_type = 0, sql_safe_updates = 0, sql_big_selects = 1,
@@ -142,6 +145,7 @@ impl Connection {
         let mut result = within(limit, self.conn.query_iter(sql)).await?;
         self.response_times.rotate_right(1);
         self.response_times[0] = sent_at.elapsed();
+        self.policy.observe_round_trip(self.response_times[0]);
         let mut rows = Vec::new();
         loop {
             match within(limit, result.next()).await? {

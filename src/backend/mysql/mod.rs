@@ -130,30 +130,33 @@ impl Backend for MySqlBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.policy.observe(operation, request);
-        let request = request.clone();
         self.worker
             .submit(|reply| {
                 Job::Call(Call {
                     operation,
-                    request,
+                    request: request.clone(),
                     reply,
                 })
             })
             .await
+            .inspect(|_| self.policy.observe(operation, request))
     }
 
     async fn try_acquire_all(&self, requests: &[Request]) -> Result<Reply> {
         if !batch::can_hold(requests) {
             return Ok(Reply::Busy);
         }
+        let reply = self
+            .worker
+            .submit(|reply| Job::AcquireAll {
+                requests: requests.to_vec(),
+                reply,
+            })
+            .await?;
         if let Some(request) = requests.first() {
             self.policy.observe(Operation::TryAcquire, request);
         }
-        let requests = requests.to_vec();
-        self.worker
-            .submit(|reply| Job::AcquireAll { requests, reply })
-            .await
+        Ok(reply)
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {

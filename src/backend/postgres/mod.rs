@@ -174,13 +174,13 @@ impl Backend for PostgresBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.policy.observe(operation, request);
         if let (Some(_), Some(TokenHint::AtLeast(token))) = (&request.owner, request.token_hint) {
             self.raise_token(request, token).await?;
         }
         self.maintenance.on_request(operation, &request.ticket);
         let call = LockCall::new(operation, self.keys.qualify(&request.lock), request);
         let rows = self.connection.execute(Command::Lock(call)).await?;
+        self.policy.observe(operation, request);
         let reply = match &*rows.concat() {
             "unsupported" => Err(BackendError::permanent(
                 "this operation needs version 2 of the lockwright schema (upgrade it as the schema's owner)",

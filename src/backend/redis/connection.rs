@@ -330,6 +330,7 @@ impl Supervisor {
     async fn monitor_health(&self, socket: &Arc<Socket>) -> BackendError {
         let Socket { raw, config, .. } = &**socket;
         let initial_round_trip = raw.round_trip_time();
+        config.policy.observe_round_trip(initial_round_trip);
         loop {
             let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
             let sent_at = Instant::now();
@@ -342,6 +343,7 @@ impl Supervisor {
                 if !is_only_slow(config, hello, sent_at).await {
                     return timed_out;
                 }
+                config.policy.observe_round_trip(sent_at.elapsed());
                 raw.set_round_trip_time(
                     sent_at.elapsed().min(config.policy.response_timeout() / 2),
                 );
@@ -351,6 +353,7 @@ impl Supervisor {
                 self.probe_requested.notify_one();
                 continue;
             };
+            config.policy.observe_round_trip(sent_at.elapsed());
             // The allowance for a slow server ends when it recovers.
             let round_trip = sent_at.elapsed().min(raw.round_trip_time());
             raw.set_round_trip_time(round_trip.max(initial_round_trip));

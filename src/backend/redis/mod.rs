@@ -225,13 +225,14 @@ impl Backend for RedisBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.policy.observe(operation, request);
         if operation == Operation::Revoke {
             // Each one reads the whole queue, so a batch of them could block the server for long.
             return Box::pin(self.run(LockCommand::Apply(operation), slice::from_ref(request)))
                 .await;
         }
-        self.batcher.call(operation, request).await
+        let reply = self.batcher.call(operation, request).await?;
+        self.policy.observe(operation, request);
+        Ok(reply)
     }
 
     async fn renew_batch(&self, requests: &[Request]) -> Vec<Result<Reply>> {
@@ -254,8 +255,9 @@ impl Backend for RedisBackend {
         if requests.is_empty() || !self.router.allows_multi_key_calls() {
             return Ok(Reply::Busy);
         }
+        let reply = self.run(LockCommand::AcquireAll, requests).await?;
         self.policy.observe(Operation::TryAcquire, &requests[0]);
-        self.run(LockCommand::AcquireAll, requests).await
+        Ok(reply)
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {

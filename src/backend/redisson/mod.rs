@@ -184,7 +184,6 @@ impl Backend for RedissonBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.policy.observe(operation, request);
         let result = match operation {
             Operation::Acquire => self.acquire(request).await,
             Operation::Renew => self.run(operation.wire_name(), request).await,
@@ -193,7 +192,9 @@ impl Backend for RedissonBackend {
                 self.run(operation.wire_name(), request).await
             }
         };
-        result.map_err(with_redisson_rules)
+        let reply = result.map_err(with_redisson_rules)?;
+        self.policy.observe(operation, request);
+        Ok(reply)
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {

@@ -196,6 +196,7 @@ impl Connector {
         let started = Instant::now();
         let mut backoff = self.config.policy.backoff();
         loop {
+            let sent_at = Instant::now();
             let status = self.step(read_status(executor)).await?;
             if status.is_read_only {
                 return Err(BackendError::transient(
@@ -203,6 +204,7 @@ impl Connector {
                 ));
             }
             let Some(event) = &status.blocked_on else {
+                self.config.policy.observe_round_trip(sent_at.elapsed());
                 return Ok(status);
             };
             if started.elapsed() > self.config.policy.response_timeout() {
@@ -220,7 +222,7 @@ impl Connector {
         within(
             config
                 .policy
-                .response_timeout()
+                .max_response_timeout()
                 .max(config.connect_timeout()),
             statement,
         )

@@ -71,6 +71,7 @@ impl<'a> Dispatcher<'a> {
             tokio::select! {
                 biased;
                 Some(sent_at) = self.in_flight.next() => {
+                    policy.observe_round_trip(sent_at.elapsed());
                     self.is_suspect &= sent_at.elapsed() >= SUSPECT_AFTER;
                     self.waiting_since = Instant::now();
                 }
