@@ -20,6 +20,7 @@ use lockwright::{Client, ConnectError, LockError, Lost, Owner};
 use support::sentinel::Sentinel;
 use support::server::{Server, free_port};
 use support::service::Service;
+use support::time::TEST_TIMEOUT;
 use support::tls::{CertificateAuthority, server_arguments};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -63,9 +64,14 @@ fn loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
+/// For an error that ends the attempt at once, however slow the machine is.
 async fn connect_error(url: String) -> ConnectError {
+    connect_error_within(TEST_TIMEOUT, url).await
+}
+
+async fn connect_error_within(limit: Duration, url: String) -> ConnectError {
     Client::connect(&url)
-        .unavailable_after(SECOND)
+        .unavailable_after(limit)
         .await
         .expect_err(&url)
 }
@@ -174,7 +180,6 @@ async fn unavailable_at_connect() -> Result<()> {
     let urls = [
         format!("redis://{}", loopback(start_http_server()?)),
         format!("redis://{}", closed()),
-        format!("rediss://{}", loopback(plaintext.port())),
         format!("redis-sentinel://{}/main", closed()),
         format!("redis-cluster://{}", loopback(empty_cluster.port())),
         format!("redlock://{},{},{}", closed(), closed(), closed()),
@@ -184,14 +189,15 @@ async fn unavailable_at_connect() -> Result<()> {
     ];
     let paused = Server::start();
     paused.signal("STOP");
-    // Long enough for the first connection attempt to time out.
-    let connect_to_paused = Client::connect(paused.url()).unavailable_after(7 * SECOND);
+    // Long enough for the first connection attempt to fail, or to time out.
+    let after_an_attempt = |url| connect_error_within(10 * SECOND, url);
 
-    let (mut errors, timed_out) = tokio::join!(
-        join_all(urls.map(connect_error)),
-        connect_to_paused.into_future()
+    let (mut errors, timed_out, pending) = tokio::join!(
+        join_all(urls.map(after_an_attempt)),
+        after_an_attempt(paused.url()),
+        connect_error_within(SECOND, format!("rediss://{}", loopback(plaintext.port()))),
     );
-    errors.push(timed_out.unwrap_err());
+    errors.extend([timed_out, pending]);
     for error in &errors {
         assert!(matches!(error, ConnectError::Unavailable(_)), "{error:?}");
     }
