@@ -42,7 +42,8 @@ pub enum LockError {
     /// An argument is invalid, or the backend rejected the request. A retry would fail too.
     #[error("request refused: {0}")]
     Refused(String),
-    /// A reader tried to upgrade to a write lock while other readers hold the lock, or within `with`.
+    /// A reader tried to upgrade to a write lock while other readers hold the lock, or within a
+    /// `with` that only reads.
     #[error(
         "upgrading to a write lock could deadlock with other readers (release the read lock first)"
     )]
@@ -54,9 +55,37 @@ pub enum LockError {
     /// The client was closed, or the runtime that created it has shut down.
     #[error("the client is closed or its runtime has shut down (connect a new client)")]
     Closed,
+    /// The lock was still held by others after its [`timeout`](crate::Lock::timeout).
+    #[error("timed out waiting for lock {lock:?} (retry later)")]
+    #[non_exhaustive]
+    TimedOut {
+        /// The lock's name.
+        lock: String,
+    },
+    /// The lock was lost during [`call`](crate::Lock::call), so another holder may have run
+    /// concurrently.
+    #[error("lock {lock:?} was lost because {reason} (check whether the work must be redone)")]
+    #[non_exhaustive]
+    Interrupted {
+        /// The lock's name.
+        lock: String,
+        /// Why it was lost.
+        reason: LossReason,
+    },
 }
 
 impl LockError {
+    /// Adds the lock's name to a message that lacks it.
+    pub(crate) fn naming(mut self, lock: &str) -> Self {
+        let quoted = format!("{lock:?}");
+        if let Self::Unavailable(message) | Self::Refused(message) = &mut self
+            && !message.contains(&quoted)
+        {
+            *message = format!("lock {quoted}: {message}");
+        }
+        self
+    }
+
     /// Returns the error for a request that declares another size than the `actual` one.
     pub(crate) fn limit_mismatch(name: &str, declared: u32, actual: u32) -> Self {
         Self::Refused(format!(
@@ -68,7 +97,7 @@ impl LockError {
     ///
     /// [`Lost`](Self::Lost) is not retryable: the caller must decide whether to redo the work.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unavailable(_))
+        matches!(self, Self::Unavailable(_) | Self::TimedOut { .. })
     }
 }
 

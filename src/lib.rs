@@ -7,16 +7,16 @@
 //!
 //! # Getting started
 //!
-//! Create one [`Client`] per process, name a [`Lock`], and await it to get a [`Guard`]:
+//! Create one [`Client`] per process, name a [`Lock`], and run work under it or get a [`Guard`]:
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # async fn charge_card() {}
+//! # async fn charge_card() -> Result<(), lockwright::LockError> { Ok(()) }
 //! let client = lockwright::Client::connect("memory://").await?; // or redis://127.0.0.1
 //!
 //! // Wait for the lock, run the work, and release. The work is cancelled if the lock is lost.
-//! client.lock("order:42").await?.run(charge_card()).await?;
+//! client.lock("order:42").call(|_| charge_card()).await?;
 //!
 //! // A lock that is already held is not an error: `try_lock` returns `None`.
 //! if let Some(guard) = client.lock("report").try_lock().await? {
@@ -37,7 +37,7 @@
 //! | Need | Use |
 //! |---|---|
 //! | Mutual exclusion | [`Client::lock`] |
-//! | Re-entry in recursive calls | [`Lock::with`] |
+//! | Re-entry in recursive calls | [`Lock::call`], [`Lock::with`], [`Lock::blocking_call`] |
 //! | Re-entry across tasks and processes | [`Owner::scope`] |
 //! | FIFO order among waiters | [`Client::fair_lock`] |
 //! | Many readers or one writer | [`Client::rw_lock`] |
@@ -140,7 +140,9 @@ mod manual {
 pub use client::cli_support;
 pub use client::{Client, Config, Connect};
 pub use error::{ConnectError, LockError, LossReason, Lost, WithError};
-pub use locks::{Cache, Cached, Detached, Election, Fenced, Guard, Held, Leader, Lock, RwLock};
+pub use locks::{
+    Cache, Cached, CallPath, Detached, Election, Fenced, Guard, Held, Leader, Lock, RwLock,
+};
 pub use owner::Owner;
 pub use protocol::{LockInfo, TicketInfo};
 pub use runtime::block_on;

@@ -51,7 +51,7 @@ impl Owner {
     /// Runs `work` as this owner, so that it can re-enter any lock that the owner holds.
     ///
     /// Futures that run as the same owner do not exclude each other, including the branches of a
-    /// `join!`. Spawned tasks do not inherit the owner.
+    /// `join!`. A spawned task inherits the owner only through a [`CallPath`](crate::CallPath).
     pub async fn scope<F: IntoFuture>(&self, work: F) -> F::Output {
         CURRENT.scope(self.clone(), work.into_future()).await
     }
@@ -59,6 +59,10 @@ impl Owner {
     /// Returns the owner of the innermost enclosing [`scope`](Self::scope).
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
+    }
+
+    pub(crate) fn into_scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -137,13 +137,35 @@ pub fn release_failed(lock: &str, failure: &impl Display) {
     warn!(lock, %failure, "lock release failed; retrying until the lease ends");
 }
 
-pub fn possible_self_deadlock(lock: &str) {
-    warn!(
-        target: "lockwright::local",
-        lock,
-        "possible deadlock: this task waits for a lock that it already holds \
-         (to re-enter it, use Lock::with, or acquire both in the scope of one Owner)"
-    );
+/// Why a wait may never end.
+#[derive(Clone, Copy)]
+pub enum DeadlockCause {
+    BareGuard,
+    SuspendedSibling,
+    OtherClient,
+}
+
+pub fn possible_deadlock(lock: &str, cause: DeadlockCause) {
+    let explanation = match cause {
+        DeadlockCause::BareGuard => {
+            "this task waits for a lock that it acquired earlier, which never ends unless another \
+             future owns that guard (to re-enter it, use Lock::call, Lock::blocking_call in \
+             synchronous code, or acquire both in the scope of one Owner)"
+        }
+        DeadlockCause::SuspendedSibling => {
+            "this task waits for a lock that is held by one of its futures, which it no longer \
+             polls (in a loop over a buffered stream, acquire the lock only within the items)"
+        }
+        DeadlockCause::OtherClient => {
+            "this task waits for a lock that its caller holds through another Client (clone one \
+             Client, or acquire both in the scope of one Owner)"
+        }
+    };
+    warn!(target: "lockwright::local", lock, "possible deadlock: {explanation}");
+}
+
+pub fn owner_not_assigned(lock: &str, failure: &impl Display) {
+    warn!(lock, %failure, "the owner can re-enter this lock only in this client");
 }
 
 pub fn keep_for_clamped(lock: &str, requested: Duration) {

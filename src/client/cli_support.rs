@@ -26,10 +26,11 @@ pub async fn diagnose(client: &Client) -> Result<Vec<Check>, LockError> {
 
 /// Sends a renewal now, and returns the error that the watchdog would only log.
 pub async fn renew(client: &Client, guard: &Guard) -> Result<(), LockError> {
-    for view in guard.views() {
+    for view in guard.status().views() {
+        let ticket = view.pin_ticket();
         let reply = client
             .session()
-            .with_retry(|backend| backend.call(Operation::Renew, &view.ticket.request))
+            .with_retry(|backend| backend.call(Operation::Renew, &ticket.request))
             .await?;
         if !matches!(reply, Reply::Granted(_)) {
             return Err(LockError::Lost);
@@ -40,7 +41,7 @@ pub async fn renew(client: &Client, guard: &Guard) -> Result<(), LockError> {
 
 /// Raises every name to the largest token of the guards, so that its next holder exceeds it.
 pub async fn unify_tokens(client: &Client, guards: &[Guard]) -> Result<(), LockError> {
-    let views: Vec<_> = guards.iter().flat_map(Guard::views).collect();
-    let is_held = crate::engine::unify_tokens(client.session(), &views, &[]).await?;
-    is_held.then_some(()).ok_or(LockError::Lost)
+    let views: Vec<_> = guards.iter().flat_map(|it| it.status().views()).collect();
+    let token = crate::engine::unify_tokens(client.session(), &views).await?;
+    token.map(drop).ok_or(LockError::Lost)
 }

@@ -1,11 +1,12 @@
 //! The backend-independent client: acquiring, renewing and releasing locks.
 //!
-//! To follow an acquire, start at [`reentry`].
+//! Each module imports only those below it. To follow an acquire, start at [`acquire`].
 //!
 //! | Module | Job |
 //! |---|---|
 //! | [`multi`] | Acquires all or any of several names |
-//! | [`reentry`] | Re-enters a name that the caller holds |
+//! | [`acquire`] | The per-name table; re-enters one name, or picks a strategy and runs it |
+//! | [`reentry`] | The record of each holding, and the call path and owners that find it |
 //! | [`local`] | Shares tickets between the tasks of one client |
 //! | [`lease`] | One ticket's requests, from acquire to release, and the watchdog |
 //! | [`session`] | The ticket registry, event dispatch, releases and shutdown |
@@ -15,7 +16,7 @@
 //! ```text
 //! Guard
 //! └─ GuardPart       one per name
-//!    └─ Level        one per re-entry, if the lock is reentrant
+//!    └─ Holding      shared by all re-entries; absent for a bare guard without a deadline
 //!       └─ Claim     dedicated, a turn in the local queue, or a shared permit
 //!          └─ Hold   sends a ticket's requests, queued or granted; releases on drop
 //!             └─ Ticket   the state that replies, events and the watchdog update
@@ -29,6 +30,7 @@
 //! * Only holds that a task is using are renewed, so an abandoned future cannot keep a lock.
 //! * Loss is final: no later reply revives a guard.
 
+mod acquire;
 mod lease;
 mod local;
 mod multi;
@@ -37,19 +39,22 @@ mod session;
 
 use std::sync::Arc;
 
+pub use acquire::table::{IdlePolicy, LockEntry, LockTable};
+pub use acquire::{Acquire, LockOptions};
 pub use lease::hold::Hold;
-pub use lease::hold_view::HoldView;
 pub use lease::waiters::RECHECK_INTERVAL;
-pub use local::acquire::{Acquire, LockOptions};
 pub use local::cached_read::CachedRead;
-pub use local::table::{IdlePolicy, LockEntry, LockTable};
+pub use local::claim::Claim;
 #[cfg(feature = "cli")]
 pub use multi::unify_tokens;
-pub use multi::{acquire_all, acquire_any};
-pub use reentry::call_path::CallPath;
-pub use reentry::guard_part::GuardPart;
+pub use multi::{Complete, KeptName, acquire_all, acquire_any, resume};
+pub use reentry::call_path::{Call, Frames};
+pub use reentry::holding::TokenGroup;
+pub use reentry::part::{GuardPart, Release};
+pub use reentry::runner::{Probe, Runner};
+pub use reentry::view::HoldView;
 pub use session::standby::OpenStandby;
-pub use session::ticket::CacheStatus;
+pub use session::ticket::{CacheStatus, Ticket};
 pub use session::{Session, SessionConfig};
 
 use crate::protocol::BackendHandle;

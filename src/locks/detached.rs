@@ -1,16 +1,20 @@
 //! Passing a held lock to another process.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::guard::{Guard, PerName};
+use super::election::Election;
+use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
-use crate::engine::{Acquire, LockTable, Session};
+use crate::engine::{self, Acquire, Complete, KeptName, LockTable};
 use crate::error::LockError;
-use crate::protocol::{Feature, Kind, Operation, Request};
+use crate::protocol::{Feature, Kind};
+use crate::runtime::with_timers;
 
 /// A held lock without a guard, created by [`Guard::detach`].
 ///
@@ -22,7 +26,7 @@ use crate::protocol::{Feature, Kind, Operation, Request};
 pub struct Detached {
     kind: Kind,
     permits: u32,
-    /// The guard's own lease, if it differed from its client's.
+    /// `None` in older handles if the guard had its client's lease.
     lease_ms: Option<u64>,
     token: i64,
     holds: Vec<DetachedHold>,
@@ -38,13 +42,14 @@ impl Guard {
     /// Detaches the lock from this client, so that another process can resume it without a gap.
     ///
     /// The lock is not renewed while detached, and expires after `time` (at most 24 hours) unless
-    /// it is resumed. The token and lease carry over; an owner and `max_hold` do not.
+    /// it is resumed. The token and lease carry over, and `max_hold` does not. The resumed lock
+    /// belongs to the [`Owner`](crate::Owner) that resumes it, if any.
     ///
     /// # Errors
     ///
     /// * [`LockError::Lost`] if the lock was already lost.
-    /// * [`LockError::Refused`] if another guard has re-entered the same hold, or the backend is not
-    ///   Redis, PostgreSQL, MySQL or memory. This guard is released.
+    /// * [`LockError::Refused`] if the lock has another guard of the same holder, in any client, or
+    ///   the backend is not Redis, PostgreSQL, MySQL or memory. This guard is released.
     ///
     /// # Cancel safety
     ///
@@ -66,30 +71,19 @@ impl Guard {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn detach(mut self, time: Duration) -> Result<Detached, LockError> {
+    pub async fn detach(self, time: Duration) -> Result<Detached, LockError> {
         self.session().capabilities().require(Feature::Transfer)?;
-        let name = self.name().to_owned();
-        let direct: Option<_> = self
-            .parts
-            .drain(..)
-            .map(|part| part.into_direct())
-            .collect();
-        self.parts = direct.ok_or_else(|| {
-            LockError::Refused(format!(
-                "cannot detach {name:?} while it is re-entered (release the other guards first)"
-            ))
-        })?;
-
-        let hold = self.parts[0].hold();
-        let lease = hold.ticket.request.lease;
+        self.ensure_can_keep(time)?;
+        let (view, token) = (self.parts[0].view().clone(), self.token());
+        let (permits, lease) = (view.permits(), view.lease());
+        let detach = join_all(self.parts.into_iter().map(|part| part.detach(time)));
+        let kept = commit_kept(with_timers(pin!(detach)).await.into_iter())?;
         Ok(Detached {
-            kind: hold.ticket.request.kind,
-            permits: hold.permits(),
-            lease_ms: (lease != self.session().config.lease).then_some(lease.as_millis() as u64),
-            token: self.token(),
-            holds: self
-                .keep(time)
-                .await?
+            kind: view.kind,
+            permits: view.kind.permits(permits),
+            lease_ms: Some(lease.as_millis() as u64),
+            token,
+            holds: kept
                 .iter()
                 .map(|request| DetachedHold {
                     name: request.lock.to_string(),
@@ -109,11 +103,14 @@ impl Detached {
                 "invalid detached lock: expected a handle from Guard::detach".into(),
             ));
         }
-        let entries: PerName<_> = self
-            .holds
-            .iter()
-            .map(|hold| table.entry(hold.name.clone()))
+        let names: Vec<_> = (self.holds.iter())
+            .map(|hold| KeptName {
+                entry: table.entry(hold.name.clone()),
+                ticket: hold.ticket.as_str().into(),
+            })
             .collect();
+        let mut entries: PerName<_> = names.iter().map(|name| name.entry.clone()).collect();
+        entries.sort_by(|left, right| left.name.cmp(&right.name));
         let mut lock = Lock::new(self.kind, entries.clone());
         lock.options.lease = self.lease_ms.map(Duration::from_millis);
         if self.kind.is_semaphore() {
@@ -121,40 +118,14 @@ impl Detached {
         }
         lock.validate()?;
 
-        // In order, so that of two competing calls one gets every name.
-        let acquire = Acquire::new(&lock.options);
-        let mut parts = PerName::with_capacity(entries.len());
-        let mut unresumed = Unresumed {
-            session: &table.session,
-            holds: &[],
-        };
-        for (entry, hold) in entries.iter().zip(&self.holds) {
-            parts.push(acquire.resume(entry, &hold.ticket, self.token).await?);
-            unresumed.holds = &self.holds[parts.len()..];
+        let resume = engine::resume(Acquire::new(&lock.options), &names, self.token);
+        let Complete { parts, token } = with_timers(pin!(resume)).await?;
+        let guard = Guard::new(parts.into(), entries, token);
+        if let (Kind::Fair, [name]) = (self.kind, &*names) {
+            let election = Election::new(name.entry.clone());
+            election.continue_term(&name.ticket, &guard).await?;
         }
-        Ok(Guard::new(parts, entries))
-    }
-}
-
-/// The remaining names of a handle that is partly resumed, and thus cannot be resumed again.
-struct Unresumed<'a> {
-    session: &'a Arc<Session>,
-    holds: &'a [DetachedHold],
-}
-
-impl Drop for Unresumed<'_> {
-    fn drop(&mut self) {
-        for hold in self.holds {
-            let (session, request) = (
-                self.session.clone(),
-                Request::for_ticket(&hold.name, &hold.ticket),
-            );
-            self.session.runtime.spawn(async move {
-                session
-                    .with_retry(|backend| backend.call(Operation::Revoke, &request))
-                    .await
-            });
-        }
+        Ok(guard)
     }
 }
 

@@ -15,7 +15,7 @@ use super::guard::Guard;
 use super::lock::Lock;
 use crate::engine::LockEntry;
 use crate::error::LockError;
-use crate::protocol::Kind;
+use crate::protocol::{Kind, Request};
 use crate::runtime::with_timers;
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -84,11 +84,13 @@ impl Election {
 
     /// Waits to become the leader, then announces `value`. Candidates win in FIFO order.
     ///
-    /// Leadership lasts until the guard is released or lost.
+    /// Leadership lasts until the guard is released or lost. A candidate that loses the lock
+    /// before it has announced itself stands again.
     ///
     /// # Errors
     ///
-    /// As for [`Lock::lock`], and [`LockError::Lost`] if the lock was lost during the announcement.
+    /// As for [`Lock::lock`], and [`LockError::Lost`] if the announcement has a larger token than
+    /// the lock.
     ///
     /// # Cancel safety
     ///
@@ -100,19 +102,60 @@ impl Election {
                 self.name
             )));
         }
-        // Fails before queueing if the value is unsupported or belongs to something else.
-        self.read_announcement().await?;
-        let guard = self.lock.lock().await?;
-        let ticket = &guard.parts[0].view().ticket.request.ticket;
-        let token = guard.token();
-        self.announcement
-            .set(token, &format!("{ticket} {token} {value}"))
-            .await?;
-        if guard.is_held() {
-            Ok(guard)
-        } else {
-            Err(LockError::Lost)
+        loop {
+            // Fails before queueing if the value is unsupported or belongs to something else.
+            self.read_announcement().await?;
+            let guard = self.lock.lock().await?;
+            // A candidate that is deposed before it has announced itself stands again.
+            match self.announce(&guard, value).await {
+                // Its token is stale although it holds the lock, so another term would fail too.
+                Err(LockError::Lost) if guard.is_held() && self.is_holder(&guard).await? => {
+                    return Err(LockError::Lost);
+                }
+                Ok(()) if guard.is_held() => return Ok(guard),
+                Ok(()) | Err(LockError::Lost) => {}
+                Err(error) => return Err(error),
+            }
         }
+    }
+
+    /// Announces a resumed guard, if the lock that was detached as `kept_ticket` was the leader's.
+    pub(super) async fn continue_term(
+        &self,
+        kept_ticket: &str,
+        guard: &Guard,
+    ) -> Result<(), LockError> {
+        match self.read_announcement().await {
+            Ok(Some(Announcement { ticket, leader }))
+                if *Request::for_ticket(&self.name, &ticket).kept_ticket() == *kept_ticket =>
+            {
+                self.announce(guard, &leader.value).await
+            }
+            // A fair lock that is not an election.
+            Ok(_) | Err(LockError::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn announce(&self, guard: &Guard, value: &str) -> Result<(), LockError> {
+        let (ticket, token) = (guard.parts[0].view().pin_ticket(), guard.token());
+        let announcement = format!("{} {token} {value}", ticket.request.ticket);
+        self.announcement.set(token, &announcement).await
+    }
+
+    async fn is_holder(&self, guard: &Guard) -> Result<bool, LockError> {
+        let ticket = guard.parts[0].view().pin_ticket();
+        self.is_held_by(&ticket.request.ticket).await
+    }
+
+    async fn is_held_by(&self, ticket: &str) -> Result<bool, LockError> {
+        let locks = self
+            .lock
+            .session()
+            .with_retry(|backend| backend.inspect(&self.name))
+            .await?;
+        let mut holders = locks.iter().flat_map(|lock| &lock.holders);
+        Ok(holders.any(|holder| holder.ticket == ticket))
     }
 
     /// Returns the current leader. A crashed leader is reported until its lease expires.
@@ -124,15 +167,7 @@ impl Election {
         let Some(Announcement { ticket, leader }) = self.read_announcement().await? else {
             return Ok(None);
         };
-        let locks = self
-            .lock
-            .session()
-            .with_retry(|backend| backend.inspect(&self.name))
-            .await?;
-        let mut holders = locks.iter().flat_map(|lock| &lock.holders);
-        Ok(holders
-            .any(|holder| holder.ticket == ticket)
-            .then_some(leader))
+        Ok(self.is_held_by(&ticket).await?.then_some(leader))
     }
 
     /// Waits until the leader differs from `seen`, and returns the new one, or `None` between terms.

@@ -8,12 +8,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
-use super::status;
-use crate::engine::{CachedRead, CallPath, GuardPart, Hold, HoldView, LockEntry, Session};
+use super::status::{self, MultiStatus, Status};
+use crate::engine::{
+    CachedRead, Call, Claim, Frames, GuardPart, LockEntry, Probe, Release, Runner, Session,
+};
 use crate::error::{LockError, LossReason, Lost};
-use crate::protocol::{Feature, Kind, MAX_LEASE, Request};
+use crate::owner::Owner;
+use crate::protocol::{Feature, MAX_LEASE, Request};
 use crate::runtime::with_timers;
 use crate::telemetry::{self, HoldSpan};
 
@@ -27,25 +30,30 @@ pub(crate) type PerName<T> = SmallVec<[T; 1]>;
 /// held until its lease expires.
 #[must_use = "the lock is released when the guard is dropped: bind it with `let _guard = ..`"]
 pub struct Guard {
-    /// One per name. Never empty.
+    /// One per name, sorted by name. Never empty.
     pub(super) parts: PerName<GuardPart>,
-    /// The display name of a multi-lock.
-    pub(super) joined_names: Option<String>,
-    /// Keeps the local queues reachable by name while the lock is held.
-    entries: PerName<Arc<LockEntry>>,
+    pub(super) multi: Option<Arc<MultiStatus>>,
+    /// The entry of each part. Keeps the local queues reachable by name while the lock is held.
+    pub(super) entries: PerName<Arc<LockEntry>>,
     _span: HoldSpan,
 }
 
 impl Guard {
-    pub(super) fn new(parts: PerName<GuardPart>, entries: PerName<Arc<LockEntry>>) -> Self {
-        let views = || parts.iter().map(GuardPart::view);
-        let joined_names =
-            (parts.len() > 1).then(|| views().map(HoldView::name).collect::<Vec<_>>().join(", "));
-        let name = joined_names.as_deref().unwrap_or(parts[0].view().name());
-        let span = HoldSpan::new(name, status::token(views()));
+    /// `token` is the one that all `parts` have been raised to.
+    pub(super) fn new(
+        parts: PerName<GuardPart>,
+        entries: PerName<Arc<LockEntry>>,
+        token: i64,
+    ) -> Self {
+        let multi = MultiStatus::new(&parts, token);
+        let status = Status {
+            first: parts[0].view(),
+            multi: multi.as_deref(),
+        };
+        let span = HoldSpan::new(status.name(), token);
         Self {
             parts,
-            joined_names,
+            multi,
             entries,
             _span: span,
         }
@@ -53,8 +61,8 @@ impl Guard {
 
     /// Runs `work` and then releases the lock. If the lock is lost first, `work` is cancelled.
     ///
-    /// `work` can re-enter the lock only if this guard is itself a re-entry. [`with`](Self::with)
-    /// always allows it.
+    /// `work` can re-enter the lock only if this guard is itself a re-entry, or belongs to the
+    /// current [`Owner`]. [`with`](Self::with) always allows it.
     ///
     /// # Errors
     ///
@@ -78,41 +86,81 @@ impl Guard {
     /// # }
     /// ```
     pub async fn run<F: IntoFuture>(self, work: F) -> Result<F::Output, Lost> {
-        let nested = || self.parts.iter().filter(|part| part.is_nested());
-        let path = nested().next().map(|_| CallPath::extended_by(nested()));
+        let call = self.call_of_reentries();
+        for part in &self.parts {
+            part.set_runner(Runner::current());
+        }
         let output = self
-            .until_lost(path, pin!(work.into_future()))
-            .await
-            .ok_or(Lost)?;
+            .until_lost(call.as_ref(), pin!(work.into_future()))
+            .await;
+        drop(call);
+        let output = output.ok_or(Lost)?;
         self.unlock().await.map(|()| output)
     }
 
-    /// Polls `work` on `path` for as long as the lock is held.
+    /// Returns the call through which `run` lets its work re-enter.
+    fn call_of_reentries(&self) -> Option<Call> {
+        let owner = Owner::current();
+        let is_reentrant = |part: &&GuardPart| {
+            let owner_mode = || part.view().holding()?.0.mode_of(owner.as_ref()?);
+            part.is_reentry || owner_mode().is_some()
+        };
+        let parts = self.parts.iter().filter(is_reentrant);
+        let mut views = parts.map(|part| part.view().clone()).peekable();
+        views.peek()?;
+        Some(Frames::current().call(views))
+    }
+
+    /// Polls `work` within `call` for as long as the lock is held.
     pub(super) async fn until_lost<F: Future>(
         &self,
-        path: Option<CallPath>,
+        call: Option<&Call>,
         mut work: Pin<&mut F>,
     ) -> Option<F::Output> {
-        // Created on demand: work that never suspends needs no timer.
-        let mut lost = None;
+        // Created on demand: work that never suspends needs neither.
+        let (mut lost, mut probe) = (None, None);
         poll_fn(|cx| {
             if !self.is_held() {
                 return Poll::Ready(None);
             }
-            let progress = match &path {
-                Some(path) => path.enter(|| work.as_mut().poll(cx)),
+            let progress = match call {
+                Some(call) => call.enter(|| work.as_mut().poll(cx)),
                 None => work.as_mut().poll(cx),
             };
-            match progress {
-                Poll::Ready(output) => Poll::Ready(Some(output)),
-                Poll::Pending => lost
-                    .get_or_insert_with(|| Box::pin(self.lost()))
-                    .as_mut()
-                    .poll(cx)
-                    .map(|()| None),
+            if let Poll::Ready(output) = progress {
+                return Poll::Ready(Some(output));
             }
+            if call.is_some() {
+                probe
+                    .get_or_insert_with(|| self.attach_probe())
+                    .on_poll(cx.waker());
+            }
+            lost.get_or_insert_with(|| Box::pin(status::lost(self.status().views())))
+                .as_mut()
+                .poll(cx)
+                .map(|()| None)
         })
         .await
+    }
+
+    fn attach_probe(&self) -> Arc<Probe> {
+        let probe = Probe::new();
+        for part in &self.parts {
+            part.set_runner(Runner::Future(Arc::downgrade(&probe)));
+        }
+        probe
+    }
+
+    /// Moves every name into a holding, which callees can re-enter.
+    pub(super) fn make_reentrant(&mut self) {
+        if self.parts.iter().all(|it| it.view().holding().is_some()) {
+            return;
+        }
+        let token = self.token();
+        for (part, entry) in self.parts.iter_mut().zip(&self.entries) {
+            entry.make_reentrant(part, token);
+        }
+        self.multi = MultiStatus::new(&self.parts, token);
     }
 
     /// Releases the lock and waits until it is available to the next holder.
@@ -136,7 +184,8 @@ impl Guard {
     /// Atomically turns a write lock into a read lock: no writer can acquire it in between.
     ///
     /// The guard keeps its token and any `max_hold` deadline. Call [`lost`](Self::lost) again
-    /// afterwards. On a read lock this has no effect, and an enclosing `with` keeps its write lock.
+    /// afterwards. On a read lock this has no effect. Other clients can read once no guard of this
+    /// holder writes, so an enclosing `with` keeps its write lock.
     ///
     /// # Errors
     ///
@@ -163,8 +212,7 @@ impl Guard {
     /// # }
     /// ```
     pub async fn downgrade(&mut self) -> Result<(), LockError> {
-        let part = &self.parts[0];
-        if self.parts.len() > 1 || !part.kind().is_read_write() {
+        if self.parts.len() > 1 || !self.parts[0].view().kind.is_read_write() {
             return Err(LockError::Refused(format!(
                 "cannot downgrade {:?}: expected a guard from RwLock::write",
                 self.name()
@@ -176,18 +224,8 @@ impl Guard {
         if !self.is_held() {
             return Err(LockError::Lost);
         }
-        if part.kind() == Kind::Read {
-            return Ok(());
-        }
-        if part.is_nested() {
-            self.parts[0].downgrade_nested();
-            return Ok(());
-        }
-        let read = with_timers(pin!(part.add_read())).await?;
-        let write = std::mem::replace(&mut self.parts, smallvec![read]);
-        // The two holds are known to have overlapped, so losing the write lock now is harmless.
-        let _ = release(write).await;
-        Ok(())
+        self.make_reentrant();
+        self.parts[0].downgrade().await
     }
 
     /// Leaves the lock held for `time`, even if this process exits.
@@ -221,11 +259,13 @@ impl Guard {
     /// # }
     /// ```
     pub async fn keep_for(self, time: Duration) -> Result<(), LockError> {
-        self.keep(time).await.map(drop)
+        self.ensure_can_keep(time)?;
+        let keep = join_all(self.parts.into_iter().map(|part| part.keep(time)));
+        let kept = with_timers(pin!(keep)).await;
+        commit_kept(kept.into_iter().filter_map(Result::transpose)).map(drop)
     }
 
-    /// Turns every name into a kept hold, and returns the requests that identify them.
-    pub(super) async fn keep(self, time: Duration) -> Result<Vec<Request>, LockError> {
+    pub(super) fn ensure_can_keep(&self, time: Duration) -> Result<(), LockError> {
         if !self.is_held() {
             return Err(LockError::Lost);
         }
@@ -233,23 +273,7 @@ impl Guard {
         if time > MAX_LEASE {
             telemetry::keep_for_clamped(self.name(), time);
         }
-        let keep = join_all(self.parts.into_iter().map(|part| part.keep(time)));
-        // If any name fails, dropping the others releases them.
-        let kept: Vec<_> = with_timers(pin!(keep))
-            .await
-            .into_iter()
-            .filter_map(Result::transpose)
-            .collect::<Result<_, _>>()?;
-        let mut outcome = Ok(kept
-            .iter()
-            .map(|claim| claim.ticket().request.clone())
-            .collect());
-        for claim in &kept {
-            if !claim.hold().disown() {
-                outcome = Err(LockError::Lost);
-            }
-        }
-        outcome
+        Ok(())
     }
 
     /// Completes when the lock is lost. An expiring lease is reported before the backend can grant
@@ -273,27 +297,23 @@ impl Guard {
     /// # }
     /// ```
     pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
-        let views: Vec<_> = self.views().cloned().collect();
+        let views = self.status().views().to_vec();
         async move { status::lost(&views).await }
     }
 
     /// Returns why the lock was lost, or `None` while it is held.
     pub fn loss_reason(&self) -> Option<LossReason> {
-        (!self.is_held()).then(|| {
-            self.views()
-                .find_map(HoldView::loss_reason)
-                .unwrap_or(LossReason::Closed)
-        })
+        (!self.is_held()).then(|| self.status().loss_reason())
     }
 
     /// Returns whether the lease is still valid. Sends no request.
     pub fn is_held(&self) -> bool {
-        !self.remaining().is_zero()
+        self.status().is_held()
     }
 
     /// Returns how long the lock stays held without another renewal.
     pub fn remaining(&self) -> Duration {
-        status::remaining(self.views())
+        self.status().remaining()
     }
 
     /// Returns the fencing token, which increases with each exclusive holder of the lock.
@@ -312,7 +332,7 @@ impl Guard {
     /// When a nested `lock_all` in this client re-enters the lock, this token rises to match it, so
     /// read the token for each write, or use [`token_of`](Self::token_of) throughout.
     pub fn token(&self) -> i64 {
-        status::token(self.views())
+        self.status().token()
     }
 
     /// Returns the fencing token of one name, or `None` if the guard does not hold that name.
@@ -320,7 +340,7 @@ impl Guard {
     /// It never changes, and every re-entry in this client reports the same one. Do not mix it
     /// with a multi-lock's [`token`](Self::token) on one resource.
     pub fn token_of(&self, name: &str) -> Option<i64> {
-        status::token_of(self.views(), name)
+        self.status().token_of(name)
     }
 
     /// Returns a SQL statement that ties a PostgreSQL transaction to this lock.
@@ -347,29 +367,48 @@ impl Guard {
     /// # }
     /// ```
     pub fn fence(&self) -> Result<String, LockError> {
-        status::fence(self.views(), self.session())
+        self.status().fence(self.session())
     }
 
     /// Returns the lock's name: for `lock_any` the one that was acquired, and for `lock_all` a
     /// comma-separated list for display.
     pub fn name(&self) -> &str {
-        self.joined_names
-            .as_deref()
-            .unwrap_or(self.parts[0].view().name())
+        self.status().name()
     }
 
     /// Transfers a dedicated read lock to a cache, or releases it if a writer is already waiting.
     pub(super) fn into_cached_read(mut self) -> Option<CachedRead> {
-        CachedRead::new(self.session().clone(), self.parts.pop()?)
+        CachedRead::new(self.session().clone(), self.parts[0].take_claim()?)
     }
 
-    pub(crate) fn views(&self) -> impl Iterator<Item = &HoldView> {
-        self.parts.iter().map(GuardPart::view)
+    pub(crate) fn status(&self) -> Status<'_> {
+        Status {
+            first: self.parts[0].view(),
+            multi: self.multi.as_deref(),
+        }
     }
 
     pub(super) fn session(&self) -> &Arc<Session> {
         self.entries[0].session()
     }
+}
+
+/// Commits kept holds, and returns the requests that identify them. If any name has failed,
+/// dropping the others releases them.
+pub(super) fn commit_kept(
+    kept: impl Iterator<Item = Result<Claim, LockError>>,
+) -> Result<Vec<Request>, LockError> {
+    let kept: Vec<_> = kept.collect::<Result<_, _>>()?;
+    let mut outcome = Ok(kept
+        .iter()
+        .map(|claim| claim.ticket().request.clone())
+        .collect());
+    for claim in &kept {
+        if !claim.hold().disown() {
+            outcome = Err(LockError::Lost);
+        }
+    }
+    outcome
 }
 
 /// Hands each part off locally or releases it, and waits for the releases.
@@ -378,8 +417,8 @@ async fn release(mut parts: PerName<GuardPart>) -> Result<(), Lost> {
     if parts.len() > 1 {
         return Box::pin(release_several(parts)).await;
     }
-    let mut release = match parts.remove(0).hand_off()? {
-        Some(hold) => Box::pin(hold.release()),
+    let mut release = match parts.remove(0).end()? {
+        Some(release) => Box::pin(release.wait()),
         None => return Ok(()),
     };
     with_timers(release.as_mut()).await
@@ -387,14 +426,14 @@ async fn release(mut parts: PerName<GuardPart>) -> Result<(), Lost> {
 
 async fn release_several(parts: PerName<GuardPart>) -> Result<(), Lost> {
     let mut outcome = Ok(());
-    let mut to_release = Vec::new();
+    let mut releases = Vec::new();
     for part in parts {
-        match part.hand_off() {
-            Ok(hold) => to_release.extend(hold),
+        match part.end() {
+            Ok(release) => releases.extend(release),
             Err(lost) => outcome = Err(lost),
         }
     }
-    with_timers(pin!(join_all(to_release.into_iter().map(Hold::release))))
+    with_timers(pin!(join_all(releases.into_iter().map(Release::wait))))
         .await
         .into_iter()
         .fold(outcome, Result::and)

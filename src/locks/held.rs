@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::guard::Guard;
-use super::status;
+use super::status::{self, MultiStatus, Status};
 use crate::engine::{HoldView, Session};
-use crate::error::{LockError, LossReason};
+use crate::error::LockError;
 use crate::protocol::Feature;
 use crate::sync::MutexExt;
 
@@ -23,8 +23,8 @@ pub struct Held(Arc<Shared>);
 
 struct Shared {
     session: Arc<Session>,
-    views: Vec<HoldView>,
-    joined_names: Option<String>,
+    first: HoldView,
+    multi: Option<Arc<MultiStatus>>,
     initial_token: i64,
     keep_for: Mutex<Option<Duration>>,
     is_finished: AtomicBool,
@@ -38,8 +38,8 @@ impl HeldScope {
     pub fn new(guard: &Guard) -> Self {
         Self(Held(Arc::new(Shared {
             session: guard.session().clone(),
-            views: guard.views().cloned().collect(),
-            joined_names: guard.joined_names.clone(),
+            first: guard.parts[0].view().clone(),
+            multi: guard.multi.clone(),
             initial_token: guard.token(),
             keep_for: Mutex::new(None),
             is_finished: AtomicBool::new(false),
@@ -63,7 +63,7 @@ impl Drop for HeldScope {
 impl Held {
     /// Returns the fencing token. See [`Guard::token`].
     pub fn token(&self) -> i64 {
-        let current = status::token(self.0.views.iter());
+        let current = self.status().token();
         if self.is_finished() {
             self.0.initial_token
         } else {
@@ -73,20 +73,17 @@ impl Held {
 
     /// Returns the fencing token of one name. See [`Guard::token_of`].
     pub fn token_of(&self, name: &str) -> Option<i64> {
-        status::token_of(self.0.views.iter(), name)
+        self.status().token_of(name)
     }
 
     /// Returns the lock's name. See [`Guard::name`].
     pub fn name(&self) -> &str {
-        self.0
-            .joined_names
-            .as_deref()
-            .unwrap_or(self.0.views[0].name())
+        self.status().name()
     }
 
     /// Returns whether the lease is still valid. Blocking work should check this regularly.
     pub fn is_held(&self) -> bool {
-        !self.remaining().is_zero()
+        !self.is_finished() && self.status().is_held()
     }
 
     /// Returns how long the lock stays held without another renewal.
@@ -94,7 +91,7 @@ impl Held {
         if self.is_finished() {
             Duration::ZERO
         } else {
-            status::remaining(self.0.views.iter())
+            self.status().remaining()
         }
     }
 
@@ -107,7 +104,7 @@ impl Held {
             if !held.is_finished() {
                 tokio::select! {
                     () = finished => {}
-                    () = status::lost(&held.0.views) => {}
+                    () = status::lost(held.status().views()) => {}
                 }
             }
         }
@@ -120,7 +117,7 @@ impl Held {
     /// Returns [`LockError::Refused`] unless the backend is PostgreSQL, and [`LockError::Lost`]
     /// once the work has ended.
     pub fn fence(&self) -> Result<String, LockError> {
-        let statement = status::fence(self.0.views.iter(), &self.0.session)?;
+        let statement = self.status().fence(&self.0.session)?;
         self.ensure_running().map(|()| statement)
     }
 
@@ -161,13 +158,11 @@ impl Held {
         *self.0.keep_for.lock_unpoisoned()
     }
 
-    /// Explains a loss. Only shutdown ends a ticket that is in use without recording a reason.
-    pub(super) fn loss_reason(&self) -> LossReason {
-        self.0
-            .views
-            .iter()
-            .find_map(HoldView::loss_reason)
-            .unwrap_or(LossReason::Closed)
+    pub(super) fn status(&self) -> Status<'_> {
+        Status {
+            first: &self.0.first,
+            multi: self.0.multi.as_deref(),
+        }
     }
 
     fn is_finished(&self) -> bool {

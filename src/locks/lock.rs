@@ -6,20 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use smallvec::smallvec;
-use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, timeout};
+use tokio::task::coop::{consume_budget, has_budget_remaining};
+use tokio::time::Instant;
 
 use super::guard::{Guard, PerName};
 use super::validate;
-use crate::engine::{self, Acquire, GuardPart, LockEntry, LockOptions, Session};
-use crate::error::LockError;
+use crate::engine::{self, Acquire, Complete, GuardPart, LockEntry, LockOptions, Session};
+use crate::error::{LockError, LossReason};
 use crate::owner::Owner;
 use crate::protocol::Kind;
 use crate::runtime::with_timers;
 use crate::telemetry::{WaitOutcome, WaitSpan};
-
-const SELF_DEADLOCK_WARNING_DELAY: Duration = Duration::from_millis(900);
 
 /// Stands in for an unlimited wait without overflowing `Instant`.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
@@ -49,13 +48,14 @@ const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 /// entry behind. The timeout starts, and the current [`Owner`] is read, at the first
 /// poll.
 ///
-/// A pending future must be polled or dropped. One that is kept but no longer polled blocks this
-/// client's other waiters, and blocks other clients for up to one lease.
+/// A pending future must be polled or dropped. One that is kept but no longer polled blocks other
+/// waiters for up to one lease, and those of this client for up to 15 s if that is longer.
 #[derive(Clone)]
 #[must_use = "a lock is not acquired until it is awaited"]
 pub struct Lock {
     entries: PerName<Arc<LockEntry>>,
     selection: Selection,
+    timeout: Duration,
     pub(super) options: LockOptions,
 }
 
@@ -72,6 +72,7 @@ impl Lock {
         Self {
             entries: entries.into(),
             selection: Selection::All,
+            timeout: MAX_WAIT,
             options: LockOptions::new(kind),
         }
     }
@@ -94,6 +95,7 @@ impl Lock {
     /// * [`LockError::Unavailable`] if the backend does not respond for
     ///   [`unavailable_after`](crate::Connect::unavailable_after).
     /// * [`LockError::Refused`] if a name or option is invalid, or the backend rejects the request.
+    /// * [`LockError::TimedOut`] if the lock has a [`timeout`](Lock::timeout).
     /// * [`LockError::Deadlock`] if upgrading a read lock could deadlock.
     /// * [`LockError::Lost`] if an enclosing `with` has lost this lock.
     /// * [`LockError::Closed`] if the client is closed.
@@ -139,7 +141,59 @@ impl Lock {
         &self,
         limit: Duration,
     ) -> impl Future<Output = Result<Option<Guard>, LockError>> + Send + use<> {
-        self.clone().acquire(limit)
+        self.clone().acquire(limit, |_| Ok(None), Some)
+    }
+
+    /// Returns whether the caller holds this lock, so that a callee can assert it. Sends no request.
+    ///
+    /// The caller holds a lock within [`call`](Lock::call) or [`with`](Lock::with), and in the scope
+    /// of an [`Owner`] that holds it in this client. A write lock also counts as its read lock. A
+    /// bare [`Guard`] belongs to no caller, and neither does a lock that has been lost.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// let ledger = client.lock("ledger");
+    /// assert!(!ledger.is_held_by_caller());
+    /// ledger.with(async |_| assert!(ledger.is_held_by_caller())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "isHeldByCurrentThread")]
+    pub fn is_held_by_caller(&self) -> bool {
+        let acquire = Acquire::new(&self.options);
+        let mut held = self.entries.iter().map(|it| acquire.is_held_by_caller(it));
+        match self.selection {
+            Selection::All => !self.entries.is_empty() && held.all(|is_held| is_held),
+            Selection::Any => held.any(|is_held| is_held),
+        }
+    }
+
+    /// Limits the wait for the lock. A `limit` of zero makes a single attempt.
+    ///
+    /// Acquiring then fails with [`LockError::TimedOut`], or returns `Ok(None)` from the methods
+    /// that start with `try_`. To limit how long the lock is held, use [`max_hold`](Lock::max_hold).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use lockwright::LockError;
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// let report = client.lock("report").timeout(Duration::from_millis(100));
+    /// let _busy = report.lock().await?;
+    /// assert!(matches!(report.await, Err(LockError::TimedOut { .. })));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.timeout = limit.min(MAX_WAIT);
+        self
     }
 
     /// Sets how many permits of a [`semaphore`](crate::Client::semaphore) to acquire atomically.
@@ -220,36 +274,75 @@ impl Lock {
     }
 
     fn acquire_without_limit(self) -> impl Future<Output = Result<Guard, LockError>> {
-        // `None` would take 30 years.
-        self.acquire(MAX_WAIT)
-            .map(|guard| guard?.ok_or(LockError::Closed))
+        let timed_out = |lock: &Self| {
+            Err(LockError::TimedOut {
+                lock: lock.display_name(),
+            })
+        };
+        self.acquire(MAX_WAIT, timed_out, |guard| guard)
     }
 
     #[expect(
         clippy::manual_async_fn,
         reason = "an `async fn` would store the lock twice"
     )]
-    fn acquire(self, limit: Duration) -> impl Future<Output = Result<Option<Guard>, LockError>> {
+    fn acquire<T>(
+        mut self,
+        limit: Duration,
+        on_timeout: fn(&Self) -> Result<T, LockError>,
+        on_acquired: fn(Guard) -> T,
+    ) -> impl Future<Output = Result<T, LockError>> {
         async move {
-            let mut span = WaitSpan::new(|| self.names().collect::<Vec<_>>().join(", "));
+            let mut span = WaitSpan::new(|| self.display_name());
             self.validate()
                 .inspect_err(|_| span.outcome = WaitOutcome::Failed)?;
 
-            let result = if let Some(part) = self.try_local() {
-                // A task that loops over the fast path would otherwise never yield.
+            // A task that loops over the fast path would otherwise never yield. It yields first,
+            // because a future that has the lock must not depend on being polled again.
+            if !has_budget_remaining() && self.may_be_local() {
                 consume_budget().await;
-                Ok(Some(smallvec![part]))
+            }
+            let result = if let Some(part) = self.try_local() {
+                consume_budget().now_or_never();
+                Ok(Some(Acquired::from(part)))
             } else {
                 // Boxed to keep the fast-path future small.
-                Box::pin(self.acquire_slow(limit)).await
+                Box::pin(self.acquire_slow(limit.min(self.timeout))).await
             };
             span.outcome = match result {
                 Ok(Some(_)) => WaitOutcome::Acquired,
                 Ok(None) => WaitOutcome::Busy,
                 Err(_) => WaitOutcome::Failed,
             };
-            Ok(result?.map(|parts| Guard::new(parts, self.entries)))
+            let Some(Acquired { mut parts, token }) = result? else {
+                return on_timeout(&self);
+            };
+            if let Selection::Any = self.selection {
+                let name = parts[0].view().name();
+                self.entries.retain(|entry| *entry.name == *name);
+            }
+            self.start_deadline(&mut parts, token);
+            Ok(on_acquired(Guard::new(parts, self.entries, token)))
         }
+    }
+
+    /// Gives all parts one deadline: the earliest of `max_hold` and those of the enclosing calls.
+    fn start_deadline(&self, parts: &mut [GuardPart], token: i64) {
+        let own = (self.options.max_hold).and_then(|it| parts[0].view().now().checked_add(it));
+        let inherited = parts.iter().filter_map(|part| part.view().deadline);
+        let Some(deadline) = inherited.chain(own).min() else {
+            return;
+        };
+        for (part, entry) in parts.iter_mut().zip(&self.entries) {
+            if part.view().deadline != Some(deadline) {
+                entry.make_reentrant(part, token);
+                part.limit_to(deadline);
+            }
+        }
+    }
+
+    fn may_be_local(&self) -> bool {
+        matches!(&*self.entries, [entry] if Acquire::new(&self.options).may_be_local(entry))
     }
 
     fn try_local(&self) -> Option<GuardPart> {
@@ -259,8 +352,8 @@ impl Lock {
         }
     }
 
-    async fn acquire_slow(&self, limit: Duration) -> Result<Option<PerName<GuardPart>>, LockError> {
-        let deadline = Instant::now() + limit.min(MAX_WAIT);
+    async fn acquire_slow(&self, limit: Duration) -> Result<Option<Acquired>, LockError> {
+        let deadline = Instant::now() + limit;
         let wait = pin!(async {
             let acquire = Acquire::new(&self.options);
             let part = match (self.selection, &*self.entries) {
@@ -269,17 +362,22 @@ impl Lock {
                     Box::pin(engine::acquire_any(acquire, entries, deadline)).await?
                 }
                 (Selection::All, entries) => {
-                    let parts = Box::pin(engine::acquire_all(acquire, entries, deadline)).await?;
-                    return Ok(parts.map(PerName::from_vec));
+                    let all = Box::pin(engine::acquire_all(acquire, entries, deadline)).await?;
+                    return Ok(all.map(Acquired::from));
                 }
             };
-            Ok(part.map(|part| smallvec![part]))
+            Ok(part.map(Acquired::from))
         });
-        match self.with_self_deadlock_warning(wait).await {
+        match self.with_deadlock_warning(wait).await {
             // An attempt that does not wait cannot deadlock.
             Err(LockError::Deadlock) if limit.is_zero() => Ok(None),
             result => result,
         }
+    }
+
+    /// Returns the write lock of the same name.
+    pub(super) fn as_write(&self) -> Self {
+        Self::new(Kind::Write, self.entries.clone())
     }
 
     /// Rules out sharing the ticket with other tasks.
@@ -298,23 +396,42 @@ impl Lock {
         self.entries.iter().any(|entry| acquire.is_reentry(entry))
     }
 
-    /// Awaits `wait`, and logs a warning if it is slow and the current task holds this lock.
-    pub(super) async fn with_self_deadlock_warning<T>(
+    /// Returns why an enclosing `with` has lost this lock, if it has.
+    pub(super) fn enclosing_loss(&self) -> Option<LossReason> {
+        let acquire = Acquire::new(&self.options);
+        self.entries.iter().find_map(|entry| {
+            let (view, is_held) = acquire.enclosing(entry)?;
+            (!is_held).then(|| view.loss_reason().unwrap_or(LossReason::Closed))
+        })
+    }
+
+    /// Awaits `wait`, and logs a warning if the current task stands in its own way.
+    pub(super) async fn with_deadlock_warning<T>(
         &self,
         mut wait: Pin<&mut impl Future<Output = T>>,
     ) -> T {
         let watched = async {
-            if let Ok(output) = timeout(SELF_DEADLOCK_WARNING_DELAY, wait.as_mut()).await {
-                return output;
+            let acquire = Acquire::new(&self.options);
+            let suspects: Vec<_> = (self.entries.iter())
+                .filter_map(|entry| acquire.suspect(entry))
+                .collect();
+            let has_way_out =
+                matches!(self.selection, Selection::Any) && suspects.len() < self.entries.len();
+            if suspects.is_empty() || has_way_out {
+                return wait.await;
             }
-            if !self.options.kind.is_semaphore() {
-                for entry in self.entries.iter() {
-                    entry.warn_on_self_deadlock();
-                }
+            let mut watch = Box::pin(join_all(suspects.iter().map(|it| it.watch())));
+            tokio::select! {
+                biased;
+                output = &mut wait => output,
+                _ = &mut watch => wait.await,
             }
-            wait.await
         };
         with_timers(pin!(watched)).await
+    }
+
+    pub(super) fn display_name(&self) -> String {
+        self.names().collect::<Vec<_>>().join(", ")
     }
 
     pub(super) fn validate(&self) -> Result<(), LockError> {
@@ -332,6 +449,30 @@ impl Lock {
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.entries.iter().map(|entry| &*entry.name)
+    }
+}
+
+/// The parts of a new guard, and their common token.
+struct Acquired {
+    parts: PerName<GuardPart>,
+    token: i64,
+}
+
+impl From<GuardPart> for Acquired {
+    fn from(part: GuardPart) -> Self {
+        Self {
+            token: part.view().current_token(),
+            parts: smallvec![part],
+        }
+    }
+}
+
+impl From<Complete> for Acquired {
+    fn from(Complete { parts, token }: Complete) -> Self {
+        Self {
+            parts: parts.into(),
+            token,
+        }
     }
 }
 

@@ -5,6 +5,8 @@
 //! which owns its result.
 
 mod cache;
+mod call;
+mod call_path;
 mod detached;
 mod election;
 mod fenced;
@@ -18,6 +20,7 @@ mod status;
 pub mod validate;
 
 pub use cache::{Cache, Cached};
+pub use call_path::CallPath;
 pub use detached::Detached;
 pub use election::{Election, Leader};
 pub use fenced::Fenced;

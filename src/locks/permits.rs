@@ -3,6 +3,7 @@
 use super::guard::Guard;
 use super::lock::Lock;
 use super::validate;
+use crate::engine::Hold;
 use crate::error::LockError;
 use crate::protocol::{Feature, Kind, LockInfo, Operation, Reply, Request, codec};
 
@@ -132,9 +133,9 @@ impl Lock {
 impl Guard {
     /// Returns the number of semaphore permits held, or 1 for any other lock.
     pub fn permits(&self) -> u32 {
-        let part = &self.parts[0];
-        if part.kind().is_semaphore() {
-            part.hold().permits()
+        let view = self.parts[0].view();
+        if view.kind.is_semaphore() {
+            view.permits()
         } else {
             1
         }
@@ -152,7 +153,7 @@ impl Guard {
     /// After cancellation or [`LockError::Unavailable`], the permits are no longer this guard's, but
     /// may stay unavailable to others until the guard is released or this is called with zero.
     pub async fn release_permits(&mut self, count: u32) -> Result<(), LockError> {
-        if !self.parts[0].kind().is_semaphore() {
+        if !self.parts[0].view().kind.is_semaphore() {
             return Err(not_a_semaphore("release_permits", self.name()));
         }
         self.session().capabilities().require(Feature::Transfer)?;
@@ -165,7 +166,8 @@ impl Guard {
         if !self.is_held() {
             return Err(LockError::Lost);
         }
-        self.parts[0].hold().shrink_to(held - count).await
+        let ticket = self.parts[0].view().pin_ticket();
+        Hold::shrink(self.session(), &ticket, held - count).await
     }
 }
 

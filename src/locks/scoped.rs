@@ -1,17 +1,25 @@
 //! Running work under a lock that its callees can re-enter: `with` and its variants.
 
-use std::pin::pin;
+use std::panic;
 use std::time::Duration;
-use std::{mem, panic};
 
 use super::guard::Guard;
 use super::held::{Held, HeldScope};
 use super::lock::Lock;
-use crate::engine::{CallPath, GuardPart};
+use crate::engine::{Call, Frames, Runner};
 use crate::error::{LockError, LossReason, WithError};
+
+/// A guard that its work can re-enter. The fields are dropped in this order.
+pub(super) struct Scope {
+    call: Call,
+    held: HeldScope,
+    guard: Guard,
+}
 
 impl Lock {
     /// Acquires the lock, runs `work`, and releases it. The lock is reentrant within `work`.
+    ///
+    /// For work that returns a `Result`, [`call`](Lock::call) is more convenient.
     ///
     /// Code that `work` awaits re-enters the lock without a request, through `with` or any other
     /// method, on any `Lock` with the same client and name. To that code, the lock appears free:
@@ -20,8 +28,9 @@ impl Lock {
     /// * A bare [`Guard`] is not reentrant. Each further level needs `with`, or [`Guard::run`] on the
     ///   re-entered guard.
     /// * A read can be nested in a write, or in a read even while a writer waits. A write nested in
-    ///   a read fails with [`LockError::Deadlock`].
-    /// * Spawned tasks are not callees and wait like any other task. Semaphores are not reentrant.
+    ///   a read fails with [`LockError::Deadlock`], unless a caller writes and no sibling reads.
+    /// * A spawned task is a callee only if it is given the [`CallPath`](crate::CallPath).
+    ///   Semaphores are not reentrant.
     ///
     /// Futures in the scope of one [`Owner`](crate::Owner) never exclude each other, even here.
     ///
@@ -64,7 +73,10 @@ impl Lock {
         Fut: Future,
     {
         let acquire = self.lock();
-        async move { acquire.await?.with(work).await }
+        async move {
+            let run = Scope::new(acquire.await?, Frames::current()).run(work);
+            run.await
+        }
     }
 
     /// Like [`with`](Lock::with), but waits at most `limit` for the lock. Returns `Ok(None)` on
@@ -87,7 +99,8 @@ impl Lock {
             let Some(guard) = acquire.await? else {
                 return Ok(None);
             };
-            guard.with(work).await.map(Some)
+            let run = Scope::new(guard, Frames::current()).run(work);
+            run.await.map(Some)
         }
     }
 }
@@ -98,19 +111,13 @@ impl Guard {
     /// # Errors
     ///
     /// See [`WithError`].
-    pub async fn with<F, Fut>(mut self, work: F) -> Result<Fut::Output, WithError<Fut::Output>>
+    pub async fn with<F, Fut>(self, work: F) -> Result<Fut::Output, WithError<Fut::Output>>
     where
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        let scope = HeldScope::new(&self);
-        let held = scope.held().clone();
-        let path = self.make_reentrant();
-        let output = self
-            .until_lost(Some(path), pin!(async { work(held.clone()).await }))
-            .await;
-        drop(scope);
-        self.finish(held, output).await
+        let run = Scope::new(self, Frames::current()).run(work);
+        run.await
     }
 
     /// Runs blocking or CPU-bound `work` on tokio's blocking pool, and then releases the lock.
@@ -132,7 +139,8 @@ impl Guard {
     /// # Cancel safety
     ///
     /// Once the future has been polled, dropping it has no effect: the lock stays held and renewed
-    /// until `work` returns, and [`Held::keep_for`] still applies.
+    /// until `work` returns, and [`Held::keep_for`] still applies. So do the locks of the enclosing
+    /// `with` calls, which `work` may rely on. Each still ends at its `max_hold`.
     ///
     /// # Examples
     ///
@@ -148,20 +156,18 @@ impl Guard {
     /// ```
     #[doc(alias = "spawn_blocking")]
     pub async fn with_blocking<T: Send + 'static>(
-        mut self,
+        self,
         work: impl FnOnce(Held) -> T + Send + 'static,
     ) -> Result<T, WithError<T>> {
         let runtime = self.session().runtime.clone();
         let standby = self.session().start_standby();
-        let path = self.make_reentrant();
-        // The closure owns the guard, so no cancellation can release the lock early.
+        // The closure owns the guards, so no cancellation can release a lock early.
+        let callers = Frames::current().pin();
+        let scope = Scope::new(self, callers.frames());
         let blocking = runtime.spawn_blocking(move || {
-            let scope = HeldScope::new(&self);
-            let held = scope.held().clone();
-            let output = self.is_held().then(|| path.enter(|| work(held.clone())));
-            drop((scope, path));
-            drop(standby);
-            tokio::spawn(self.finish(held, output))
+            let finish = scope.run_blocking(work);
+            drop((callers, standby));
+            tokio::spawn(finish)
         });
         let joined = match blocking.await {
             Ok(finishing) => finishing.await,
@@ -175,34 +181,85 @@ impl Guard {
             }),
         })
     }
+}
 
-    /// Returns the call path on which callees can re-enter this guard's names.
-    fn make_reentrant(&mut self) -> CallPath {
-        self.parts = mem::take(&mut self.parts)
-            .into_iter()
-            .map(|part| GuardPart::Reentrant(part.into_level()))
-            .collect();
-        CallPath::extended_by(&self.parts)
+impl Scope {
+    pub fn new(mut guard: Guard, callers: Frames) -> Self {
+        guard.make_reentrant();
+        Self {
+            call: callers.call(guard.parts.iter().map(|part| part.view().clone())),
+            held: HeldScope::new(&guard),
+            guard,
+        }
+    }
+
+    /// Starts `work` at once. The future has a constant size, so that nesting adds to a caller's
+    /// size instead of multiplying it.
+    pub fn run<F, Fut>(
+        self,
+        work: F,
+    ) -> impl Future<Output = Result<Fut::Output, WithError<Fut::Output>>> + use<F, Fut>
+    where
+        F: FnOnce(Held) -> Fut,
+        Fut: Future,
+    {
+        // A tuple drops the work before the guard, whenever the future is dropped.
+        let mut running = (self.start(|held| Box::pin(work(held))), self);
+        async move {
+            let (work, scope) = &mut running;
+            let output = match work {
+                Some(work) => (scope.guard.until_lost(Some(&scope.call), work.as_mut())).await,
+                None => None,
+            };
+            let (work, scope) = running;
+            drop(work);
+            scope.finish(output).await
+        }
+    }
+
+    /// Runs `work` on this thread, and returns the future that releases the lock.
+    pub fn run_blocking<F, T>(
+        self,
+        work: F,
+    ) -> impl Future<Output = Result<T, WithError<T>>> + use<F, T>
+    where
+        F: FnOnce(Held) -> T,
+    {
+        for part in &self.guard.parts {
+            part.set_runner(Runner::Blocking);
+        }
+        let output = self.start(work);
+        self.finish(output)
+    }
+
+    fn start<T>(&self, work: impl FnOnce(Held) -> T) -> Option<T> {
+        let held = self.held.held();
+        (held.is_held()).then(|| self.call.enter(|| work(held.clone())))
     }
 
     /// Releases or keeps the lock. `output` is `None` if a loss prevented the work from finishing.
-    async fn finish<T>(self, held: Held, output: Option<T>) -> Result<T, WithError<T>> {
-        let lost = |output| WithError::Lost {
-            reason: held.loss_reason(),
-            output,
-        };
-        let Some(output) = output else {
-            return Err(lost(None));
-        };
-        let ended = match held.requested_keep() {
-            // Boxed to keep each level of a recursion small.
-            Some(time) => Box::pin(self.keep_for(time)).await,
-            None => self.unlock().await.map_err(LockError::from),
-        };
-        match ended {
-            Ok(()) => Ok(output),
-            Err(LockError::Lost) => Err(lost(Some(output))),
-            Err(error) => Err(WithError::NotKept { error, output }),
+    fn finish<T>(self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
+        let held = self.held.held().clone();
+        drop((self.call, self.held));
+        let guard = self.guard;
+        async move {
+            let lost = |output| WithError::Lost {
+                reason: held.status().loss_reason(),
+                output,
+            };
+            let Some(output) = output else {
+                return Err(lost(None));
+            };
+            let ended = match held.requested_keep() {
+                // Boxed to keep each level of a recursion small.
+                Some(time) => Box::pin(guard.keep_for(time)).await,
+                None => guard.unlock().await.map_err(LockError::from),
+            };
+            match ended {
+                Ok(()) => Ok(output),
+                Err(LockError::Lost) => Err(lost(Some(output))),
+                Err(error) => Err(WithError::NotKept { error, output }),
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Passing a held lock to another client.
 
-use lockwright::{Detached, LockError};
+use lockwright::{Detached, LockError, Owner};
 
 use crate::harness::{Backend, wait_for_waiters, wait_until_no_locks, with_timeout};
 use crate::{HOUR, MILLI, Result, SECOND};
@@ -63,4 +63,28 @@ pub async fn handle_outlives_its_client_until_it_expires(backend: &Backend) -> R
     let successor = with_timeout(other.lock("b").lock()).await?;
     assert_eq!(other.resume(&expiring).await.err(), Some(LockError::Lost));
     Ok(successor.unlock().await?)
+}
+
+pub async fn reentered_lock_is_not_detached(backend: &Backend) -> Result {
+    let [one, other] = backend.clients().await;
+    for (outer, inner) in [
+        (one.lock("a"), other.lock("a")),
+        (one.rw_lock("b").write(), other.rw_lock("b").read()),
+        (one.lock("c").max_hold(HOUR), one.lock("c").max_hold(HOUR)),
+        (one.rw_lock("d").write(), one.rw_lock("d").read()),
+    ] {
+        // Fails on a backend that cannot detach at all.
+        let handle = outer.lock().await?.detach(HOUR).await?;
+        let owner = Owner::new();
+        one.resume(&handle).await?.unlock().await?;
+        let (outer, inner) = (owner.scope(outer).await?, owner.scope(inner).await?);
+        let refusal = inner.detach(HOUR).await;
+        assert!(matches!(refusal, Err(LockError::Refused(_))), "{refusal:?}");
+        other
+            .resume(&outer.detach(HOUR).await?)
+            .await?
+            .unlock()
+            .await?;
+    }
+    wait_until_no_locks(&one).await
 }

@@ -117,6 +117,7 @@ macro_rules! all_cases {
             ],
             detach: [
                 handle_resumes_once_without_a_gap,
+                reentered_lock_is_not_detached,
                 handle_outlives_its_client_until_it_expires,
             ],
             permits: [
@@ -173,6 +174,7 @@ backend!(
 backend!(#[ignore = "needs etcd"] etcd, Setup::Shared(Service::etcd), unsupported: [
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
+    detach::reentered_lock_is_not_detached,
     fenced::deleted_value_still_rejects_stale_tokens,
     keep_for::read_can_be_kept_while_a_writer_waits,
     keyed_cache::idle_cache_gives_way_to_an_upgrade,
@@ -193,6 +195,7 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
     cached::value_is_never_stale,
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
+    detach::reentered_lock_is_not_detached,
     election::campaign_spares_an_unrelated_value,
     election::observers_follow_the_leader,
     fenced::deleted_value_still_rejects_stale_tokens,
@@ -219,6 +222,7 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
 backend!(#[ignore = "needs ZooKeeper"] zookeeper, Setup::Shared(Service::zookeeper), unsupported: [
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
+    detach::reentered_lock_is_not_detached,
     fenced::deleted_value_still_rejects_stale_tokens,
     keep_for::keeping_a_read_does_not_affect_other_readers,
     keep_for::kept_lock_is_held_until_it_expires,

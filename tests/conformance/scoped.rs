@@ -105,16 +105,19 @@ pub async fn only_callees_reenter(backend: &Backend) -> Result {
 pub async fn reads_nest_while_a_writer_waits(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
     let rw = one.rw_lock("a");
-    for outer in [rw.write(), rw.read()] {
+    for (outer, can_write) in [(rw.write(), true), (rw.read(), false)] {
         let work = async |_| {
             let writer = tokio::spawn(other.rw_lock("a").write().lock());
             wait_for_waiters(&one, "a", 1).await?;
             // Outlast the window in which any reader could join the hold.
             sleep(30 * MILLI).await;
-            let _reads = (rw.read().await?, rw.read().await?);
+            let reads = (rw.read().await?, rw.read().await?);
             assert!(rw.write().try_lock().await?.is_none());
             let upgrade = rw.read().with(|_| rw.write().lock()).await?;
             assert_eq!(upgrade.err(), Some(LockError::Deadlock));
+            drop(reads);
+            let write = rw.read().with(|_| rw.write().lock()).await?;
+            assert_eq!(write.is_ok(), can_write, "no sibling reads any longer");
             anyhow::Ok(writer)
         };
         let writer = with_timeout(outer.with(work)).await??;

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use super::claim::Claim;
-use crate::engine::reentry::guard_part::GuardPart;
 use crate::engine::session::Session;
 use crate::engine::session::renewal::apply_renewal;
 use crate::engine::session::ticket::{CacheStatus, Ticket};
@@ -20,8 +19,8 @@ pub struct CachedRead {
 
 impl CachedRead {
     /// Takes over a dedicated read hold. If it is already contended, releases it instead.
-    pub fn new(session: Arc<Session>, part: GuardPart) -> Option<Self> {
-        let GuardPart::Direct(Claim::Dedicated(hold)) = part else {
+    pub fn new(session: Arc<Session>, claim: Claim) -> Option<Self> {
+        let Claim::Dedicated(hold) = claim else {
             return None;
         };
         hold.ticket.begin_caching().then(|| Self {

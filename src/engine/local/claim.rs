@@ -7,6 +7,7 @@ use super::queue::{Permit, Turn};
 use crate::engine::lease::hold::Hold;
 use crate::engine::session::ticket::Ticket;
 use crate::error::{LockError, Lost};
+use crate::protocol::{Kind, Operation};
 
 /// A task's right to use a hold. Dropping it hands the lock off locally or releases it.
 pub enum Claim {
@@ -21,6 +22,10 @@ pub enum Claim {
 impl Claim {
     pub fn dedicated(hold: Hold) -> Self {
         Self::Dedicated(Box::new(hold))
+    }
+
+    pub fn permit(permit: impl Into<Arc<Permit>>) -> Self {
+        Self::Permit(permit.into())
     }
 
     pub fn hold(&self) -> &Hold {
@@ -47,20 +52,21 @@ impl Claim {
     }
 
     /// Turns the claim into a kept hold, which the caller commits with [`Hold::disown`].
-    pub async fn keep(self, duration: Duration) -> Result<Self, LockError> {
+    pub async fn keep(self, operation: Operation, duration: Duration) -> Result<Self, LockError> {
         let claim = match self {
             Self::Permit(permit) => Self::dedicated(match Arc::try_unwrap(permit) {
                 Ok(permit) => permit.into_hold(),
+                // Only reads are shared, and the other readers go on using this hold.
                 Err(shared) => {
-                    shared
-                        .hold()
-                        .duplicate(shared.hold().ticket.request.kind)
-                        .await?
+                    let Hold {
+                        session, ticket, ..
+                    } = shared.hold();
+                    Hold::duplicate(session, ticket, Kind::Read).await?
                 }
             }),
             unshared => unshared,
         };
-        claim.hold().keep(duration).await?;
+        claim.hold().keep(operation, duration).await?;
         Ok(claim)
     }
 }

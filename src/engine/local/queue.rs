@@ -11,8 +11,9 @@
 //! Other clients do not starve: a contended hold is handed off only during the
 //! [`LOCAL_HANDOFF_WINDOW`] after its grant. The last task to leave releases whatever remains.
 
+use std::future::poll_fn;
 use std::mem;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
@@ -35,6 +36,8 @@ pub struct LocalQueue {
     spare_permits: Mutex<Vec<Hold>>,
     permit_returned: Notify,
     has_long_holds: AtomicBool,
+    /// Counts the polls of the task at the front.
+    front_polls: AtomicUsize,
 }
 
 /// Registers interest in a queue, which keeps its idle holds from being released.
@@ -80,6 +83,14 @@ impl LocalQueue {
             .lock_unpoisoned()
             .upgrade()
             .is_some_and(|ticket| ticket.is_ended())
+    }
+
+    /// Returns a number that changes while the task at the front is being polled, or `None` if that
+    /// task holds the lock.
+    pub fn front_activity(&self) -> Option<usize> {
+        let ticket = self.ticket.lock_unpoisoned().upgrade();
+        let is_holding = ticket.is_some_and(|ticket| ticket.is_in_use());
+        (!is_holding).then(|| self.front_polls.load(Relaxed))
     }
 
     /// Takes a usable spare permit, releasing any unusable ones.
@@ -178,11 +189,18 @@ impl Turn {
             new_hold()
         });
         // Boxed to keep the future of a local handoff small.
-        let token = Box::pin(hold.acquire(wait)).await?;
+        let mut acquire = Box::pin(hold.acquire(wait));
+        let front_polls = &self.membership.queue.front_polls;
+        let token = poll_fn(move |cx| {
+            front_polls.fetch_add(1, Relaxed);
+            acquire.as_mut().poll(cx)
+        })
+        .await?;
         Ok(token.inspect(|_| self.publish_ticket()))
     }
 
     fn publish_ticket(&self) {
+        self.queue().front_polls.fetch_add(1, Relaxed);
         *self.queue().ticket.lock_unpoisoned() = Arc::downgrade(&self.hold().ticket);
     }
 
@@ -195,7 +213,10 @@ impl Turn {
         let queue = self.queue().clone();
         let token = tokio::select! {
             biased;
-            permit = queue.wait_for_spare_permit() => return Ok(Some(permit)),
+            permit = queue.wait_for_spare_permit() => {
+                queue.front_polls.fetch_add(1, Relaxed);
+                return Ok(Some(permit));
+            }
             token = self.acquire(new_hold, wait) => token?,
         };
         Ok(token.and_then(|_| Some(Permit::new(self.slot.take()?, queue))))

@@ -5,18 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::MAX_CONCURRENT_REQUESTS;
+use super::partial::{Complete, Partial};
 use super::tokens::unify_tokens;
+use crate::engine::acquire::Acquire;
+use crate::engine::acquire::table::LockEntry;
 use crate::engine::lease::hold::Hold;
-use crate::engine::lease::hold_view::HoldView;
-use crate::engine::local::acquire::Acquire;
 use crate::engine::local::claim::Claim;
-use crate::engine::local::table::LockEntry;
-use crate::engine::reentry::guard_part::GuardPart;
 use crate::engine::session::RETRY_DELAY;
-use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 
 /// The most names in one atomic request, which blocks the server while it runs.
@@ -30,7 +28,7 @@ const INITIAL_BACKOFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The outcome of one pass over the names.
 enum Pass {
-    Complete(Vec<GuardPart>),
+    Complete(Partial),
     BackedOff { waited: Duration },
     TimedOut,
 }
@@ -45,7 +43,7 @@ pub async fn acquire_all(
     acquire: Acquire<'_>,
     entries: &[Arc<LockEntry>],
     deadline: Instant,
-) -> Result<Option<Vec<GuardPart>>, LockError> {
+) -> Result<Option<Complete>, LockError> {
     let acquire = acquire.for_multi_lock();
     // A single attempt has no time limit: it must reach every name.
     let cutoff = (Instant::now() < deadline).then_some(deadline);
@@ -54,20 +52,18 @@ pub async fn acquire_all(
     let mut backoff_timeout = INITIAL_BACKOFF_TIMEOUT.mul_f64(1.0 + fastrand::f64() / 4.0);
     loop {
         let pass = match atomically.take() {
-            Some(parts) => Pass::Complete(parts),
+            Some(partial) => Pass::Complete(partial),
             None => acquire_in_order(&acquire, entries, cutoff, backoff_timeout).await?,
         };
         match pass {
-            Pass::Complete(parts) => {
-                let outer = owner_views(&acquire, entries);
-                let views: Vec<_> = parts.iter().map(GuardPart::view).collect();
-                if unify_tokens(entries[0].session(), &views, &outer).await? {
-                    provisional_tickets(&parts).for_each(Ticket::clear_deadline);
-                    let published = entries
-                        .iter()
-                        .zip(parts)
-                        .map(|(entry, part)| acquire.activate(entry, part));
-                    return Ok(Some(published.collect()));
+            Pass::Complete(mut partial) => {
+                let views: Vec<_> = partial.parts.iter().map(|it| it.view().clone()).collect();
+                let views: Vec<_> = views.iter().collect();
+                let token = partial
+                    .hold_during(unify_tokens(entries[0].session(), &views))
+                    .await?;
+                if let Some(complete) = token.and_then(move |token| partial.complete(token)) {
+                    return Ok(Some(complete));
                 }
                 sleep(RETRY_DELAY).await;
             }
@@ -80,29 +76,10 @@ pub async fn acquire_all(
     }
 }
 
-/// Returns the owner's earlier guards on these names. A re-entry does not always share their tickets.
-fn owner_views(acquire: &Acquire<'_>, entries: &[Arc<LockEntry>]) -> Vec<HoldView> {
-    let Some(owner) = &acquire.owner else {
-        return Vec::new();
-    };
-    entries
-        .iter()
-        .flat_map(|entry| entry.owners().slot(owner).held_views())
-        .collect()
-}
-
-/// Returns the tickets that the multi-lock created rather than re-entered.
-fn provisional_tickets(parts: &[GuardPart]) -> impl Iterator<Item = &Ticket> {
-    parts
-        .iter()
-        .filter(|part| part.level().is_none())
-        .map(|part| &*part.view().ticket)
-}
-
 async fn try_atomically(
     acquire: &Acquire<'_>,
     entries: &[Arc<LockEntry>],
-) -> Result<Option<Vec<GuardPart>>, LockError> {
+) -> Result<Option<Partial>, LockError> {
     if entries.len() > MAX_ATOMIC_NAMES || entries.iter().any(|entry| acquire.is_reentry(entry)) {
         return Ok(None);
     }
@@ -113,11 +90,13 @@ async fn try_atomically(
     if Hold::try_acquire_all(&mut holds).await?.is_none() {
         return Ok(None);
     }
-    let claims: Vec<_> = holds.into_iter().map(Claim::dedicated).collect();
-    for (entry, claim) in entries.iter().zip(&claims) {
-        entry.on_acquired(claim);
+    let mut partial = Partial::new(acquire.lease(&entries[0]));
+    for (entry, hold) in entries.iter().zip(holds) {
+        let claim = Claim::dedicated(hold);
+        entry.on_acquired(&claim);
+        partial.push(acquire.part_for(entry, claim));
     }
-    Ok(Some(claims.into_iter().map(GuardPart::Direct).collect()))
+    Ok(Some(partial))
 }
 
 async fn acquire_in_order(
@@ -131,7 +110,7 @@ async fn acquire_in_order(
     loop {
         if partial.parts.len() >= SEQUENTIAL_NAMES {
             let missing = &entries[partial.parts.len()..];
-            partial.add_free_prefix(acquire, missing, cutoff).await;
+            add_free_prefix(&mut partial, acquire, missing, cutoff).await;
             if partial.parts.len() < entries.len() && has_passed(cutoff) {
                 return Ok(Pass::TimedOut);
             }
@@ -155,9 +134,9 @@ async fn acquire_in_order(
             // The other names are now out of order, so they must not be waited for.
             let mut others = entries.to_vec();
             others.retain(|other| !Arc::ptr_eq(other, entry));
-            partial.add_free_prefix(acquire, &others, cutoff).await;
+            add_free_prefix(&mut partial, acquire, &others, cutoff).await;
             return Ok(if partial.parts.len() == entries.len() {
-                partial.complete()
+                Pass::Complete(partial)
             } else {
                 Pass::BackedOff {
                     waited: started.elapsed(),
@@ -169,80 +148,35 @@ async fn acquire_in_order(
         };
         partial.push(next);
     }
-    Ok(partial.complete())
+    Ok(Pass::Complete(partial))
 }
 
 fn has_passed(cutoff: Option<Instant>) -> bool {
     cutoff.is_some_and(|cutoff| Instant::now() >= cutoff)
 }
 
-/// The names that a pass has acquired so far. They expire if its future is no longer polled.
-struct Partial {
-    parts: Vec<GuardPart>,
-    lease: Duration,
-    next_extension: Instant,
-}
-
-impl Partial {
-    fn new(lease: Duration) -> Self {
-        Self {
-            parts: Vec::new(),
-            lease,
-            next_extension: Instant::now() + lease / 3,
+/// Adds names until one is held or fails. The caller then waits for it, and sees any error.
+///
+/// The number of concurrent attempts doubles, so at most half of them are wasted.
+async fn add_free_prefix(
+    partial: &mut Partial,
+    acquire: &Acquire<'_>,
+    mut entries: &[Arc<LockEntry>],
+    cutoff: Option<Instant>,
+) {
+    let mut width = 1;
+    while !entries.is_empty() && !has_passed(cutoff) {
+        let (window, rest) = entries.split_at(width.min(entries.len()));
+        let attempts = join_all(window.iter().map(async |entry| {
+            let part = acquire.run(entry, Instant::now()).await.ok()??;
+            part.make_provisional(acquire.lease(entry));
+            Some(part)
+        }));
+        for part in partial.hold_during(attempts).await {
+            let Some(part) = part else { return };
+            partial.push(part);
         }
-    }
-
-    fn push(&mut self, part: GuardPart) {
-        self.extend_deadlines(std::slice::from_ref(&part));
-        self.parts.push(part);
-    }
-
-    /// Adds names until one is held or fails. The caller then waits for it, and sees any error.
-    ///
-    /// The number of concurrent attempts doubles, so at most half of them are wasted.
-    async fn add_free_prefix(
-        &mut self,
-        acquire: &Acquire<'_>,
-        mut entries: &[Arc<LockEntry>],
-        cutoff: Option<Instant>,
-    ) {
-        let mut width = 1;
-        while !entries.is_empty() && !has_passed(cutoff) {
-            let (window, rest) = entries.split_at(width.min(entries.len()));
-            let attempts = join_all(
-                window
-                    .iter()
-                    .map(|entry| acquire.run(entry, Instant::now())),
-            );
-            for result in self.hold_during(attempts).await {
-                let Ok(Some(part)) = result else { return };
-                self.push(part);
-            }
-            entries = rest;
-            width = (width * 2).min(MAX_CONCURRENT_REQUESTS);
-        }
-    }
-
-    async fn hold_during<T>(&mut self, future: impl Future<Output = T>) -> T {
-        let mut future = pin!(future);
-        loop {
-            if let Ok(output) = timeout_at(self.next_extension, &mut future).await {
-                return output;
-            }
-            self.extend_deadlines(&self.parts);
-            self.next_extension = Instant::now() + self.lease / 3;
-        }
-    }
-
-    fn extend_deadlines(&self, parts: &[GuardPart]) {
-        for ticket in provisional_tickets(parts) {
-            ticket.set_deadline(self.lease);
-        }
-    }
-
-    fn complete(mut self) -> Pass {
-        self.parts
-            .sort_by(|left, right| left.view().name().cmp(right.view().name()));
-        Pass::Complete(self.parts)
+        entries = rest;
+        width = (width * 2).min(MAX_CONCURRENT_REQUESTS);
     }
 }

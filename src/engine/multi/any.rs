@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use crate::engine::local::acquire::{Acquire, AcquireResult};
-use crate::engine::local::table::LockEntry;
+use crate::engine::acquire::table::LockEntry;
+use crate::engine::acquire::{Acquire, AcquireResult};
 use crate::error::LockError;
 
 /// Acquires whichever entry becomes available first, or re-enters that of an enclosing `with`.
@@ -17,7 +17,7 @@ pub async fn acquire_any(
 ) -> AcquireResult {
     let mut enclosing = entries
         .iter()
-        .filter(|entry| acquire.enclosing_level(entry).is_some());
+        .filter(|entry| acquire.enclosing(entry).is_some());
     if let Some(part) = enclosing.find_map(|entry| acquire.try_local(entry)) {
         return Ok(Some(part));
     }

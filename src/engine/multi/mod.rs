@@ -2,10 +2,14 @@
 
 mod all;
 mod any;
+mod partial;
+mod resume;
 mod tokens;
 
 pub use all::acquire_all;
 pub use any::acquire_any;
+pub use partial::Complete;
+pub use resume::{KeptName, resume};
 #[cfg(feature = "cli")]
 pub use tokens::unify_tokens;
 

@@ -1,58 +1,129 @@
-//! The task-local list of locks that the enclosing `with` calls hold.
+//! The task-local list of the `with` calls that enclose the running code.
 
 use std::iter;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use super::guard_part::{GuardPart, Level};
+use smallvec::SmallVec;
+
+use super::part::GuardPart;
+use super::view::HoldView;
 
 tokio::task_local! {
-    static CURRENT: CallPath;
+    static CURRENT: Frames;
 }
 
+/// A call path. It keeps no lock alive.
 #[derive(Clone, Default)]
-pub struct CallPath(Option<Arc<Frame>>);
+pub struct Frames(Option<Arc<Frame>>);
 
+/// One `with` call.
 struct Frame {
-    level: Arc<Level>,
-    caller: CallPath,
+    /// Sorted by name.
+    views: SmallVec<[HoldView; 1]>,
+    /// A task that was given the call path can outlive the call.
+    has_returned: AtomicBool,
+    caller: Frames,
 }
 
-impl CallPath {
-    /// Returns the caller's path, extended by those `parts` that can be re-entered.
-    pub fn extended_by<'a>(parts: impl IntoIterator<Item = &'a GuardPart>) -> Self {
-        let current = CURRENT.try_with(Self::clone).unwrap_or_default();
-        parts
-            .into_iter()
-            .filter_map(GuardPart::level)
-            .fold(current, |caller, level| {
-                Self(Some(Arc::new(Frame {
-                    level: level.clone(),
-                    caller,
-                })))
-            })
+/// A call path whose innermost `with` returns when this is dropped.
+pub struct Call(Frames);
+
+/// Guards that keep all locks of a call path held, and a call path through them.
+#[derive(Default)]
+pub struct PinnedFrames {
+    // Dropped first, so that no callee mistakes the end of a guard for a loss.
+    calls: Vec<Call>,
+    guards: Vec<GuardPart>,
+}
+
+impl Frames {
+    pub fn current() -> Self {
+        CURRENT.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Adds a call that holds `views`, which must be sorted by name.
+    pub fn call(self, views: impl IntoIterator<Item = HoldView>) -> Call {
+        Call(Self(Some(Arc::new(Frame {
+            views: views.into_iter().collect(),
+            has_returned: AtomicBool::new(false),
+            caller: self,
+        }))))
     }
 
     /// Makes this the current path while `work` runs.
-    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
-        CURRENT.sync_scope(self.clone(), work)
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
     }
 
-    /// Returns the innermost level on the current path that satisfies `predicate`.
-    pub(in crate::engine) fn find(predicate: impl Fn(&Level) -> bool) -> Option<Arc<Level>> {
-        let search = |path: &Self| {
-            iter::successors(path.0.as_ref(), |frame| frame.caller.0.as_ref())
-                .find(|frame| predicate(&frame.level))
-                .map(|frame| frame.level.clone())
+    /// Applies `query` to the guards of `name` on the current path, from the innermost outwards,
+    /// and returns its first result. `query` also learns whether the guard is still held.
+    pub fn find<T>(name: &str, query: impl Fn(&HoldView, bool) -> Option<T>) -> Option<T> {
+        let search = |frame: &Frame| {
+            let start = frame.views.partition_point(|view| view.name() < name);
+            let views = frame.views[start..].iter();
+            views
+                .take_while(|view| view.name() == name)
+                .find_map(|view| {
+                    // In this order, because a call is marked as returned before its guard ends.
+                    let is_held = view.is_held();
+                    (!frame.has_returned.load(SeqCst)).then(|| query(view, is_held))?
+                })
         };
-        CURRENT.try_with(search).ok().flatten()
+        CURRENT
+            .try_with(|frames| frames.iter().find_map(search))
+            .ok()?
+    }
+
+    /// Keeps every lock on this path held, for work that cannot be cancelled with its callers.
+    pub fn pin(&self) -> PinnedFrames {
+        let mut pinned = PinnedFrames::default();
+        let frames: Vec<_> = self.iter().collect();
+        for frame in frames.into_iter().rev() {
+            let start = pinned.guards.len();
+            let guards = frame.views.iter().filter_map(GuardPart::share);
+            pinned.guards.extend(guards);
+            let views = pinned.guards[start..].iter().map(GuardPart::view).cloned();
+            let call = pinned.frames().call(views);
+            pinned.calls.push(call);
+        }
+        pinned
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Frame> {
+        iter::successors(self.0.as_deref(), |frame| frame.caller.0.as_deref())
     }
 }
 
-impl Drop for CallPath {
-    /// Iterates, because a multi-lock adds enough frames to overflow the stack.
+impl Drop for Frames {
+    /// Iterates, because a chain of tasks can add enough frames to overflow the stack.
     fn drop(&mut self) {
         while let Some(mut frame) = self.0.take().and_then(Arc::into_inner) {
             self.0 = frame.caller.0.take();
         }
+    }
+}
+
+impl Call {
+    /// Makes this the current path while `work` runs.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(self.0.clone(), work)
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if let Some(frame) = &self.0.0 {
+            frame.has_returned.store(true, SeqCst);
+        }
+    }
+}
+
+impl PinnedFrames {
+    pub fn frames(&self) -> Frames {
+        self.calls
+            .last()
+            .map(|call| call.0.clone())
+            .unwrap_or_default()
     }
 }

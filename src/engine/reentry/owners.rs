@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, sleep_until};
 
-use super::guard_part::Level;
-use crate::engine::lease::hold_view::HoldView;
+use super::holding::Holding;
+use super::record::Mode;
 use crate::engine::lease::waiters::RECHECK_INTERVAL;
 use crate::engine::session::Session;
 use crate::owner::Owner;
@@ -28,7 +28,7 @@ pub struct Owners {
 
 #[derive(Default)]
 pub struct OwnerSlot {
-    levels: Mutex<Vec<Weak<Level>>>,
+    holdings: Mutex<Vec<Weak<Holding>>>,
     /// Notified when the owner is seen to hold the lock, so that its waiters can re-enter.
     pub acquired: Notify,
     /// Serializes the owner's requests on backends that reject a second one.
@@ -43,7 +43,7 @@ impl Owners {
         }
         // Sweeping only when full, then leaving room for as many again, costs amortized O(1).
         if slots.len() == slots.capacity() {
-            slots.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.has_levels());
+            slots.retain(|owner, slot| Arc::strong_count(slot) > 1 || slot.holds(owner));
             let live = slots.len();
             slots.reserve(live);
         }
@@ -75,8 +75,9 @@ impl Owners {
                 .flat_map(|lock| &lock.holders);
             let slots = self.slots.lock_unpoisoned();
             for holder in holders {
-                if let Some(slot) = holder.owner.as_ref().and_then(|owner| slots.get(owner))
-                    && (holder.client != session.config.client_id || slot.has_levels())
+                if let Some(owner) = &holder.owner
+                    && let Some(slot) = slots.get(owner)
+                    && (holder.client != session.config.client_id || slot.holds(owner))
                 {
                     slot.acquired.notify_waiters();
                 }
@@ -91,48 +92,32 @@ fn lookup_interval(session: &Session) -> Duration {
 }
 
 impl OwnerSlot {
-    /// Returns a level that is still held and satisfies `predicate`.
-    pub fn find(&self, predicate: impl Fn(&Level) -> bool) -> Option<Arc<Level>> {
-        self.levels
-            .lock_unpoisoned()
+    /// Returns the holding in which `owner` holds this kind of lock most strongly, and that mode.
+    pub fn find(&self, owner: &Owner, kind: Kind) -> Option<(Arc<Holding>, Mode)> {
+        let holdings = self.holdings.lock_unpoisoned();
+        holdings
             .iter()
             .filter_map(Weak::upgrade)
-            .find(|level| predicate(level) && level.view.is_held())
+            .filter(|holding| holding.is_same_lock(kind))
+            .filter_map(|holding| holding.mode_of(owner).map(|mode| (holding, mode)))
+            .max_by_key(|(_, mode)| *mode)
     }
 
-    pub fn held_views(&self) -> Vec<HoldView> {
-        self.levels
-            .lock_unpoisoned()
-            .iter()
-            .filter_map(|level| Some(level.upgrade()?.view.clone()))
-            .filter(HoldView::is_held)
-            .collect()
-    }
-
-    pub fn register(&self, level: &Arc<Level>) {
-        let mut levels = self.levels.lock_unpoisoned();
-        if level.kind != Kind::Read {
-            // A write under a higher token must not fence out the owner's earlier guards.
-            let token = level.view.current_token();
-            for earlier in levels.iter().filter_map(Weak::upgrade) {
-                if earlier.view.is_held() && earlier.view.current_token() < token {
-                    earlier.view.ticket.disable_handoff();
-                    earlier.view.ticket.promote_token(token);
-                }
-            }
+    /// Records that the owner has entered `holding`, and wakes its waiters so that they follow.
+    pub fn register(&self, holding: &Arc<Holding>) {
+        let mut holdings = self.holdings.lock_unpoisoned();
+        let holding = Arc::downgrade(holding);
+        if !holdings.iter().any(|known| known.ptr_eq(&holding)) {
+            holdings.retain(|known| known.strong_count() > 0);
+            holdings.push(holding);
         }
-        let level = Arc::downgrade(level);
-        levels.retain(|known| known.strong_count() > 0);
-        if !levels.iter().any(|known| known.ptr_eq(&level)) {
-            levels.push(level);
-            self.acquired.notify_waiters();
-        }
+        drop(holdings);
+        self.acquired.notify_waiters();
     }
 
-    fn has_levels(&self) -> bool {
-        self.levels
-            .lock_unpoisoned()
-            .iter()
-            .any(|level| level.strong_count() > 0)
+    fn holds(&self, owner: &Owner) -> bool {
+        let holdings = self.holdings.lock_unpoisoned();
+        let mut holdings = holdings.iter().filter_map(Weak::upgrade);
+        holdings.any(|holding| holding.mode_of(owner).is_some())
     }
 }

@@ -261,7 +261,7 @@ impl Session {
         let tickets: Vec<_> = mem::take(&mut *registry).into_values().collect();
         drop(registry);
         for ticket in &tickets {
-            ticket.end();
+            ticket.abandon();
         }
         self.wake_waiters.notify_waiters();
         tickets

@@ -96,8 +96,10 @@ impl<T> Slot<T> {
                     };
                 }
                 Role::Follower(mut leader) => {
+                    // Like a writer, a follower waits for the leader's read.
                     let _ = read
-                        .with_self_deadlock_warning(pin!(leader.changed()))
+                        .as_write()
+                        .with_deadlock_warning(pin!(leader.changed()))
                         .await;
                     if let Some(result) = leader.borrow().clone() {
                         return Ok(result?);

@@ -23,7 +23,7 @@ impl Hold {
         *self.in_flight() = None;
         let token = granted.max(self.ticket.last_token.load(Relaxed) + 1);
         self.ticket.last_token.store(token, Relaxed);
-        self.view.token = token;
+        self.token = token;
         if token == granted && self.ticket.has_short_lease() {
             self.session.schedule_early_renewal(&self.ticket);
         }

@@ -6,50 +6,54 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::Instant;
 
 use super::Hold;
+use crate::engine::session::Session;
+use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::{BackendError, Grant, Operation, Reply, Request};
 
 impl Hold {
     /// Moves the hold of `kept_ticket` to this new ticket, and continues it under `token`.
     pub async fn take_over(&mut self, kept_ticket: &str, token: i64) -> Result<(), LockError> {
-        let (grant, sent_at) = self.transfer(kept_ticket.into()).await?;
+        let (grant, sent_at) = transfer(&self.session, &self.ticket, kept_ticket.into()).await?;
         self.ticket.on_granted(Grant { token, ..grant }, sent_at);
         self.session.ensure_open()?;
         self.begin_use().map(drop).ok_or(LockError::Lost)
     }
 
-    /// Returns how many permits the holder may use.
-    pub fn permits(&self) -> u32 {
-        self.permits.load(Relaxed)
-    }
-
-    /// Releases all but `remaining` permits.
-    pub async fn shrink_to(&self, remaining: u32) -> Result<(), LockError> {
+    /// Releases all but `remaining` of a ticket's permits.
+    pub async fn shrink(
+        session: &Session,
+        ticket: &Ticket,
+        remaining: u32,
+    ) -> Result<(), LockError> {
         // Even without a reply, the backend may have granted the others to a waiter.
-        self.permits.store(remaining, Relaxed);
-        let (grant, sent_at) = self.transfer(self.ticket.request.ticket.clone()).await?;
-        self.ticket.on_renewed(grant, sent_at);
+        ticket.permits.store(remaining, Relaxed);
+        let (grant, sent_at) = transfer(session, ticket, ticket.request.ticket.clone()).await?;
+        ticket.on_renewed(grant, sent_at);
         Ok(())
     }
+}
 
-    /// Returns the grant and the time at which its request was sent.
-    async fn transfer(&self, source: Arc<str>) -> Result<(Grant, Instant), LockError> {
-        let request = &Request {
-            owner: Some(source),
-            permits: self.permits(),
-            ..self.ticket.request.clone()
-        };
-        let (reply, sent_at) = self
-            .session
-            .with_retry(|backend| async move {
-                let sent_at = self.ticket.now();
-                Ok::<_, BackendError>((backend.call(Operation::Transfer, request).await?, sent_at))
-            })
-            .await?;
-        let Reply::Granted(grant) = reply else {
-            self.ticket.on_not_held(sent_at);
-            return Err(LockError::Lost);
-        };
-        Ok((grant, sent_at))
-    }
+/// Returns the grant and the time at which its request was sent.
+async fn transfer(
+    session: &Session,
+    ticket: &Ticket,
+    source: Arc<str>,
+) -> Result<(Grant, Instant), LockError> {
+    let request = &Request {
+        owner: Some(source),
+        permits: ticket.permits.load(Relaxed),
+        ..ticket.request.clone()
+    };
+    let (reply, sent_at) = session
+        .with_retry(|backend| async move {
+            let sent_at = ticket.now();
+            Ok::<_, BackendError>((backend.call(Operation::Transfer, request).await?, sent_at))
+        })
+        .await?;
+    let Reply::Granted(grant) = reply else {
+        ticket.on_not_held(sent_at);
+        return Err(LockError::Lost);
+    };
+    Ok((grant, sent_at))
 }

@@ -18,21 +18,27 @@
 mod queries;
 mod state;
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst,
+};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub use queries::CacheStatus;
-use state::{Lease, Phase, TicketState, User, expiry};
+pub use state::User;
+use state::{Lease, Phase, TicketState, expiry};
 
 use crate::clock::Clock;
 use crate::error::LossReason;
 use crate::protocol::{Grant, Request};
 use crate::sync::MutexExt;
 use crate::telemetry;
+
+/// See [`Ticket::early_losses`].
+static EARLY_LOSSES: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug)]
 pub struct Ticket {
@@ -51,10 +57,8 @@ pub struct Ticket {
     pub last_token: AtomicI64,
     /// How many independent releases were sent. Retries do not count.
     pub releases_sent: AtomicU32,
-    /// Identifies the tickets that share a fencing token because multi-locks connect them.
-    pub multi_lock_group: Mutex<Option<u64>>,
-    /// A higher token that a multi-lock or an upgrade has given to this hold's guards.
-    promoted_token: AtomicI64,
+    /// Starts at the requested number, and falls with each partial release.
+    pub permits: AtomicU32,
     clock: Clock,
     state: Mutex<TicketState>,
     changed: Notify,
@@ -64,6 +68,7 @@ pub struct Ticket {
 impl Ticket {
     pub fn new(request: Request, sequence: u64, clock: Clock) -> Self {
         Self {
+            permits: AtomicU32::new(request.permits),
             request,
             sequence,
             keep_requested: AtomicBool::new(false),
@@ -73,15 +78,13 @@ impl Ticket {
             last_token: AtomicI64::new(0),
             clock,
             changed: Notify::new(),
-            promoted_token: AtomicI64::new(0),
             releases_sent: AtomicU32::new(0),
-            multi_lock_group: Mutex::new(None),
             state: Mutex::new(TicketState {
                 phase: Phase::Waiting {
                     lease_start: clock(),
                 },
                 is_contended: false,
-                is_handoff_disabled: false,
+                is_pinned: false,
                 user: None,
                 deadline: None,
                 recheck_requested_at: None,
@@ -181,6 +184,7 @@ impl Ticket {
             }
             state.user.is_some().then(|| {
                 state.phase = Phase::Ended;
+                EARLY_LOSSES.fetch_add(1, SeqCst);
                 *state.loss.insert(LossReason::Forgotten)
             })
         });
@@ -272,15 +276,20 @@ impl Ticket {
         })
     }
 
-    /// Raises the token that this hold's guards report. Handoff must be disabled.
-    pub fn promote_token(&self, token: i64) {
-        self.last_token.fetch_max(token, Relaxed);
-        self.promoted_token.fetch_max(token, Relaxed);
+    /// Records that a guard has moved to another task.
+    pub fn move_to(&self, user: User) {
+        if let Some(current) = &mut self.state.lock_unpoisoned().user {
+            *current = user;
+        }
     }
 
     /// Rules out local handoff and further sharing, so that the backend picks the next holder.
-    pub fn disable_handoff(&self) {
-        self.update_silently(|state, _| state.is_handoff_disabled = true);
+    ///
+    /// A guard's ticket must be pinned before any request but its release refers to it. A local
+    /// successor would not wait for a second hold or a fenced transaction, nor exceed a raised token.
+    pub fn pin(self: Arc<Self>) -> Arc<Self> {
+        self.state.lock_unpoisoned().is_pinned = true;
+        self
     }
 
     /// Ends the hold after `limit`, regardless of renewals.
@@ -306,6 +315,18 @@ impl Ticket {
             self.report_loss(reason);
         }
         was_held && self.last_token.load(Relaxed) > 0
+    }
+
+    /// Ends the ticket, although a task may still be using it.
+    pub fn abandon(&self) {
+        self.end();
+        EARLY_LOSSES.fetch_add(1, SeqCst);
+    }
+
+    /// Returns how often a ticket of this process has been lost before its lease ran out. While
+    /// this stays the same, an earlier result of `remaining` is still true.
+    pub fn early_losses() -> u64 {
+        EARLY_LOSSES.load(SeqCst)
     }
 
     /// Records and logs a loss.

@@ -67,17 +67,6 @@ impl Ticket {
         self.releases_sent.load(Relaxed) > 0
     }
 
-    pub fn promoted_token(&self) -> i64 {
-        self.promoted_token.load(Relaxed)
-    }
-
-    pub fn until_deadline(&self) -> Option<Duration> {
-        self.state
-            .lock_unpoisoned()
-            .deadline
-            .map(|deadline| deadline - self.now())
-    }
-
     pub fn loss_reason(&self) -> Option<LossReason> {
         let state = self.state.lock_unpoisoned();
         state.loss.or(state.undetected_loss(self.now()))
@@ -100,9 +89,14 @@ impl Ticket {
         state.is_cached() && state.is_contended && !state.is_ended()
     }
 
-    pub fn is_held_by_current_task(&self) -> bool {
+    /// Returns what the hold is in use for, while it is held.
+    pub fn user(&self) -> Option<User> {
         let state = self.state.lock_unpoisoned();
-        state.user == Some(User::current()) && state.is_held(self.now())
+        state.user.filter(|_| state.is_held(self.now()))
+    }
+
+    pub fn is_contended(&self) -> bool {
+        self.state.lock_unpoisoned().is_contended
     }
 
     /// Returns whether another task of this client may join or take over the hold.

@@ -15,7 +15,7 @@ pub struct TicketState {
     /// Another ticket is waiting. Not part of `Phase::Held`, because the event can overtake the grant.
     pub is_contended: bool,
     /// The hold must not pass to another task.
-    pub is_handoff_disabled: bool,
+    pub is_pinned: bool,
     /// The task that is using the hold. `None` while the hold is idle.
     pub user: Option<User>,
     /// When the hold ends regardless of renewals.
@@ -114,7 +114,7 @@ impl TicketState {
     }
 
     pub fn is_shareable(&self, now: Instant) -> bool {
-        !self.is_handoff_disabled
+        !self.is_pinned
             && self.is_held(now)
             && (!self.is_contended || self.held_for(now) < LOCAL_HANDOFF_WINDOW)
     }

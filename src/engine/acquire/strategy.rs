@@ -1,21 +1,20 @@
-//! Acquires one lock name: picks a [`Strategy`] once, then runs it.
+//! Acquires a name that the caller does not hold: picks a [`Strategy`] once, then runs it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::claim::Claim;
-use super::queue::Permit;
 use super::table::{LockEntry, QueueKey};
 use crate::engine::lease::hold::{Hold, PositionCallback, Wait};
-use crate::engine::reentry::guard_part::GuardPart;
+use crate::engine::local::claim::Claim;
+use crate::engine::local::queue::Permit;
 use crate::error::LockError;
 use crate::owner::Owner;
 use crate::protocol::{Kind, Operation};
 
 /// `Ok(None)` means that the lock was still held by others at the deadline.
-pub type AcquireResult = Result<Option<GuardPart>, LockError>;
+pub(super) type ClaimResult = Result<Option<Claim>, LockError>;
 
 /// How the caller wants to hold a lock.
 #[derive(Clone)]
@@ -45,18 +44,10 @@ enum Strategy {
     Dedicated,
 }
 
-#[derive(Clone, Copy)]
-pub(in crate::engine) enum Role {
-    Standalone,
-    /// The hold is provisional until the multi-lock has all its names.
-    PartOfMultiLock,
-}
-
 /// One call to acquire a lock.
 pub struct Acquire<'a> {
-    pub(in crate::engine) options: &'a LockOptions,
-    pub(in crate::engine) owner: Option<Owner>,
-    pub(in crate::engine) role: Role,
+    pub(super) options: &'a LockOptions,
+    pub owner: Option<Owner>,
     strategy: Strategy,
 }
 
@@ -94,40 +85,43 @@ impl<'a> Acquire<'a> {
             options,
             owner,
             strategy,
-            role: Role::Standalone,
         }
     }
 
     /// A multi-lock's token is the largest of all names, which a local handoff would not exceed.
-    pub(in crate::engine) fn for_multi_lock(self) -> Self {
+    pub fn for_multi_lock(self) -> Self {
         Self {
-            role: Role::PartOfMultiLock,
             strategy: Strategy::Dedicated,
             ..self
         }
     }
 
+    /// Returns whether the task could inherit or join another task's hold.
+    pub(super) fn allows_local_handoff(&self) -> bool {
+        matches!(self.strategy, Strategy::LocalQueue | Strategy::SharedRead)
+    }
+
     /// Inherits or joins another task's hold, if that needs no waiting.
-    pub(in crate::engine) fn try_local_handoff(&self, entry: &LockEntry) -> Option<GuardPart> {
+    pub(super) fn try_local_handoff(&self, entry: &LockEntry) -> Option<Claim> {
         match self.strategy {
             Strategy::LocalQueue => {
                 let mut turn = entry.try_turn(self.queue_key(entry))?;
                 turn.try_inherit()?;
-                Some(GuardPart::Direct(Claim::Turn(turn)))
+                Some(Claim::Turn(turn))
             }
             Strategy::SharedRead => entry
                 .join_shared_read(self.queue_key(entry))
-                .map(GuardPart::from_permit),
+                .map(Claim::permit),
             Strategy::OwnerInLocalQueue | Strategy::Permit | Strategy::Dedicated => None,
         }
     }
 
     /// Waits for the lock until `deadline`.
-    pub(in crate::engine) async fn run_strategy(
+    pub(super) async fn run_strategy(
         &self,
         entry: &Arc<LockEntry>,
         deadline: Instant,
-    ) -> AcquireResult {
+    ) -> ClaimResult {
         let wait = &Wait {
             on_queued: self.options.on_wait.as_deref(),
             ..Wait::new(&entry.waiters, deadline)
@@ -142,20 +136,20 @@ impl<'a> Acquire<'a> {
             Strategy::Permit => Box::pin(self.via_permit(entry, wait)).await?,
             Strategy::Dedicated => self.via_dedicated_ticket(entry, wait).await?,
         };
-        if let Some(GuardPart::Direct(claim)) = &acquired {
+        if let Some(claim) = &acquired {
             entry.on_acquired(claim);
         }
         Ok(acquired)
     }
 
     /// Sends a single attempt with a new ticket, bypassing the local queue.
-    async fn try_once(&self, entry: &LockEntry) -> AcquireResult {
+    async fn try_once(&self, entry: &LockEntry) -> ClaimResult {
         self.via_dedicated_ticket(entry, &Wait::new(&entry.waiters, Instant::now()))
             .await
     }
 
     /// Sends a single attempt that succeeds if the owner already holds the lock.
-    pub(in crate::engine) async fn try_reenter(&self, entry: &LockEntry) -> AcquireResult {
+    pub(super) async fn try_reenter(&self, entry: &LockEntry) -> ClaimResult {
         let wait = &Wait {
             attempt: Operation::Reenter,
             ..Wait::new(&entry.waiters, Instant::now())
@@ -164,7 +158,7 @@ impl<'a> Acquire<'a> {
     }
 
     /// Like other tasks, owners share one position in the backend's queue, so they cannot crowd it.
-    async fn via_owner_in_local_queue(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
+    async fn via_owner_in_local_queue(&self, entry: &LockEntry, wait: &Wait<'_>) -> ClaimResult {
         if wait.deadline <= wait.started {
             return self.try_once(entry).await;
         }
@@ -188,44 +182,44 @@ impl<'a> Acquire<'a> {
         self.via_dedicated_ticket(entry, wait).await
     }
 
-    async fn via_dedicated_ticket(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
+    async fn via_dedicated_ticket(&self, entry: &LockEntry, wait: &Wait<'_>) -> ClaimResult {
         let mut hold = Box::new(self.new_hold(entry));
         let token = Box::pin(hold.acquire(wait)).await?;
-        Ok(token.map(|_| GuardPart::Direct(Claim::Dedicated(hold))))
+        Ok(token.map(|_| Claim::Dedicated(hold)))
     }
 
-    async fn via_local_queue(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
+    async fn via_local_queue(&self, entry: &LockEntry, wait: &Wait<'_>) -> ClaimResult {
         let Some(mut turn) = entry.turn(self.queue_key(entry), wait.deadline).await? else {
             return Ok(None);
         };
         let token = turn.acquire(|| self.new_hold(entry), wait).await?;
-        Ok(token.map(|_| GuardPart::Direct(Claim::Turn(turn))))
+        Ok(token.map(|_| Claim::Turn(turn)))
     }
 
-    async fn via_shared_read(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
+    async fn via_shared_read(&self, entry: &LockEntry, wait: &Wait<'_>) -> ClaimResult {
         let Some(mut turn) = entry.turn(self.queue_key(entry), wait.deadline).await? else {
             // Another reader having the turn does not mean that the lock is busy.
             return Box::pin(self.try_once(entry)).await;
         };
         if let Some(permit) = entry.join_shared_read(self.queue_key(entry)) {
-            return Ok(Some(GuardPart::from_permit(permit)));
+            return Ok(Some(Claim::permit(permit)));
         }
         let permit = turn.acquire_permit(|| self.new_hold(entry), wait).await?;
         Ok(permit
             .map(Arc::new)
             .inspect(|permit| entry.publish_shared_read(permit))
-            .map(GuardPart::from_permit))
+            .map(Claim::permit))
     }
 
     /// The local queue requests one permit at a time, which only pays off if the semaphore is full
     /// and holds are short. Otherwise, tasks send their own requests in parallel.
-    async fn via_permit(&self, entry: &LockEntry, wait: &Wait<'_>) -> AcquireResult {
+    async fn via_permit(&self, entry: &LockEntry, wait: &Wait<'_>) -> ClaimResult {
         let key = self.queue_key(entry);
         let queue = entry.queue(key);
         let request_permit = async |wait: &Wait<'_>| {
             let mut hold = self.new_hold(entry);
             let token = Box::pin(hold.acquire(wait)).await?;
-            Ok(token.map(|_| GuardPart::from_permit(Permit::new(hold, queue.clone()))))
+            Ok(token.map(|_| Claim::permit(Permit::new(hold, queue.clone()))))
         };
         if queue.has_long_holds() {
             return request_permit(wait).await;
@@ -247,10 +241,10 @@ impl<'a> Acquire<'a> {
             return request_permit(&Wait::new(wait.waiters, wait.deadline)).await;
         };
         let permit = turn.acquire_permit(|| self.new_hold(entry), wait).await?;
-        Ok(permit.map(GuardPart::from_permit))
+        Ok(permit.map(Claim::permit))
     }
 
-    pub(in crate::engine) fn lease(&self, entry: &LockEntry) -> Duration {
+    pub fn lease(&self, entry: &LockEntry) -> Duration {
         self.options.lease.unwrap_or(entry.session().config.lease)
     }
 
@@ -261,11 +255,11 @@ impl<'a> Acquire<'a> {
         }
     }
 
-    pub(in crate::engine) fn new_hold(&self, entry: &LockEntry) -> Hold {
+    pub fn new_hold(&self, entry: &LockEntry) -> Hold {
         self.new_hold_for(entry, self.owner.as_ref())
     }
 
-    pub(in crate::engine) fn new_hold_for(&self, entry: &LockEntry, owner: Option<&Owner>) -> Hold {
+    pub fn new_hold_for(&self, entry: &LockEntry, owner: Option<&Owner>) -> Hold {
         let session = entry.session();
         let ticket = session.register(
             entry.name.clone(),

@@ -4,6 +4,7 @@
 //! `Lock` for each use. An entry is removed when its last user is dropped.
 
 use std::collections::HashMap;
+use std::mem;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
@@ -11,18 +12,22 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::claim::Claim;
-use super::queue::{LocalQueue, Permit, Turn};
 use crate::engine::lease::waiters::Waiters;
 use crate::engine::lease::watchdog::WATCHDOG_INTERVAL;
+use crate::engine::local::claim::Claim;
+use crate::engine::local::queue::{LocalQueue, Permit, Turn};
+use crate::engine::reentry::holding::Holding;
 use crate::engine::reentry::owners::Owners;
+use crate::engine::reentry::part::GuardPart;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
-use crate::owner::Owner;
-use crate::protocol::{Feature, Kind};
+use crate::protocol::{Feature, Kind, RELAXED_RECHECK_INTERVAL};
 use crate::sync::MutexExt;
-use crate::telemetry;
+
+/// The task at the front of a local queue is polled at least once per recheck. After this long
+/// without a poll, the others stop waiting behind it.
+const MAX_UNPOLLED: Duration = RELAXED_RECHECK_INTERVAL.saturating_add(WATCHDOG_INTERVAL);
 
 /// What a client does with a hold that none of its tasks is using or waiting for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,8 +52,14 @@ pub struct LockEntry {
     owners: OnceLock<Box<Owners>>,
     /// The read hold that new readers join.
     shared_read: Mutex<Weak<Permit>>,
-    /// The ticket that most recently acquired the lock, for the self-deadlock warning.
-    last_holder: Mutex<Weak<Ticket>>,
+    /// For the deadlock warnings.
+    last_holder: Mutex<Option<Holder>>,
+}
+
+#[derive(Clone)]
+pub(super) enum Holder {
+    Ticket(Weak<Ticket>),
+    Holding(Weak<Holding>),
 }
 
 /// Tasks can hand a hold off to each other only if they agree on these.
@@ -96,15 +107,15 @@ impl LockEntry {
         &self.table.session
     }
 
-    pub(in crate::engine) fn supports(&self, feature: Feature) -> bool {
+    pub fn supports(&self, feature: Feature) -> bool {
         self.session().capabilities().supports(feature)
     }
 
-    pub(in crate::engine) fn owners(&self) -> &Owners {
+    pub fn owners(&self) -> &Owners {
         self.owners.get_or_init(Box::default)
     }
 
-    pub(in crate::engine) fn queue(&self, key: QueueKey) -> Arc<LocalQueue> {
+    pub fn queue(&self, key: QueueKey) -> Arc<LocalQueue> {
         let mut queues = self.queues.lock_unpoisoned();
         if let Some(known) = queues.iter().find(|known| known.key == key) {
             return known.queue.clone();
@@ -142,12 +153,17 @@ impl LockEntry {
     ) -> Result<Option<Turn>, LockError> {
         loop {
             let mut turn = pin!(queue.join().turn());
+            let (mut activity, mut active_at) = (None, Instant::now());
             loop {
                 let next_check = deadline.min(Instant::now() + WATCHDOG_INTERVAL);
                 if let Ok(turn) = timeout_at(next_check, &mut turn).await {
                     return Ok(Some(turn));
                 }
-                if queue.is_blocked_by_lost_hold() {
+                let previous = mem::replace(&mut activity, queue.front_activity());
+                if activity.is_none() || activity != previous {
+                    active_at = Instant::now();
+                }
+                if queue.is_blocked_by_lost_hold() || active_at.elapsed() >= MAX_UNPOLLED {
                     break;
                 }
                 if next_check == deadline {
@@ -156,7 +172,7 @@ impl LockEntry {
                     return Ok(None);
                 }
             }
-            // A lost guard keeps its turn until it is dropped, so the waiters move to a new queue.
+            // A lost guard or an unpolled future keeps its turn, so the waiters move to a new queue.
             self.queues
                 .lock_unpoisoned()
                 .retain(|known| !Arc::ptr_eq(&known.queue, &queue));
@@ -165,7 +181,7 @@ impl LockEntry {
     }
 
     /// Returns the turn if it is free and the queue may contain an idle hold.
-    pub(in crate::engine) fn try_turn(&self, key: QueueKey) -> Option<Turn> {
+    pub fn try_turn(&self, key: QueueKey) -> Option<Turn> {
         let queue = self.queue(key);
         if queue.is_empty() {
             None
@@ -175,7 +191,7 @@ impl LockEntry {
     }
 
     /// Joins the current readers' hold, or the one that they left for queued readers.
-    pub(in crate::engine) fn join_shared_read(&self, key: QueueKey) -> Option<Arc<Permit>> {
+    pub fn join_shared_read(&self, key: QueueKey) -> Option<Arc<Permit>> {
         let mut shared_read = self.shared_read.lock_unpoisoned();
         let permit = shared_read.upgrade().or_else(|| {
             let permit = Arc::new(self.queue(key).take_spare_permit()?);
@@ -189,14 +205,14 @@ impl LockEntry {
         })
     }
 
-    pub(in crate::engine) fn publish_shared_read(&self, permit: &Arc<Permit>) {
+    pub fn publish_shared_read(&self, permit: &Arc<Permit>) {
         *self.shared_read.lock_unpoisoned() = Arc::downgrade(permit);
     }
 
     /// Records a new holder and applies the idle policy.
-    pub(in crate::engine) fn on_acquired(self: &Arc<Self>, claim: &Claim) {
+    pub fn on_acquired(self: &Arc<Self>, claim: &Claim) {
         let ticket = claim.ticket();
-        *self.last_holder.lock_unpoisoned() = Arc::downgrade(ticket);
+        *self.last_holder.lock_unpoisoned() = Some(Holder::Ticket(Arc::downgrade(ticket)));
         if self.table.idle_policy == IdlePolicy::Retain && claim.hold().is_first_use() {
             match claim {
                 Claim::Turn(turn) => self.retain(ticket, turn.queue().join()),
@@ -218,16 +234,19 @@ impl LockEntry {
         });
     }
 
-    /// Logs a warning if the current task holds this lock and cannot re-enter it.
-    pub fn warn_on_self_deadlock(&self) {
-        let Some(holder) = self.last_holder.lock_unpoisoned().upgrade() else {
-            return;
-        };
-        let is_reentry =
-            Owner::current().is_some_and(|owner| Some(owner.encoded()) == holder.request.owner);
-        if holder.is_held_by_current_task() && !is_reentry {
-            telemetry::possible_self_deadlock(&self.name);
+    /// Moves a part of this name into a holding, unless it is in one. `token` is its guard's.
+    pub fn make_reentrant(&self, part: &mut GuardPart, token: i64) {
+        if let Some(holding) = part.start_holding(None, token) {
+            self.on_holding_started(holding);
         }
+    }
+
+    pub(super) fn on_holding_started(&self, holding: &Arc<Holding>) {
+        *self.last_holder.lock_unpoisoned() = Some(Holder::Holding(Arc::downgrade(holding)));
+    }
+
+    pub(super) fn last_holder(&self) -> Option<Holder> {
+        self.last_holder.lock_unpoisoned().clone()
     }
 }
 

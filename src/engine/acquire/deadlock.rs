@@ -1,0 +1,173 @@
+//! Warnings for a wait that cannot end, because the waiter's own task stands in its way.
+//!
+//! A warning needs a guard that held the lock before the wait began, and still does. Siblings that
+//! take turns therefore cause none, however long their queue is.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::strategy::Acquire;
+use super::table::{Holder, LockEntry};
+use crate::engine::reentry::call_path::Frames;
+use crate::engine::reentry::holding::Holding;
+use crate::engine::reentry::record::{GuardId, Mode};
+use crate::engine::reentry::runner::Runner;
+use crate::engine::session::Session;
+use crate::engine::session::ticket::{Ticket, User};
+use crate::protocol::{Feature, Kind};
+use crate::telemetry::{self, DeadlockCause};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(900);
+
+/// A guard of the current task that keeps an acquire waiting.
+pub struct Suspect {
+    name: Arc<str>,
+    mode: Mode,
+    guard: SuspectGuard,
+}
+
+enum SuspectGuard {
+    /// A bare guard, identified by its token because the ticket can pass to another task.
+    Ticket(Arc<Ticket>, i64),
+    Holding(Arc<Holding>, GuardId),
+    /// An enclosing `with` of another client, which may or may not use the waiter's backend.
+    OtherClient {
+        holding: Arc<Holding>,
+        guard: GuardId,
+        waiter: Arc<Session>,
+    },
+}
+
+impl Acquire<'_> {
+    /// Returns the guard in this task that the acquire, which has just begun to wait, waits for.
+    pub fn suspect(&self, entry: &LockEntry) -> Option<Suspect> {
+        if self.options.kind.is_semaphore() {
+            return None;
+        }
+        let guard = match self.find(entry).ok()? {
+            Some(found) => {
+                let caller = Some(found.caller_guard()?);
+                let guard = found.holding.inspect(|it| it.newest_guard_below(caller))?;
+                SuspectGuard::Holding(found.holding, guard)
+            }
+            None => other_client(entry).or_else(|| self.last_holder(entry))?,
+        };
+        let suspect = Suspect {
+            name: entry.name.clone(),
+            mode: self.options.kind.into(),
+            guard,
+        };
+        suspect.runner().map(|_| suspect)
+    }
+
+    fn last_holder(&self, entry: &LockEntry) -> Option<SuspectGuard> {
+        let is_same_lock = |held: Kind| {
+            held.is_read_write() == self.options.kind.is_read_write()
+                || !entry.supports(Feature::IndependentRwLocks)
+        };
+        match entry.last_holder()? {
+            Holder::Ticket(ticket) => {
+                let ticket = ticket
+                    .upgrade()
+                    .filter(|it| is_same_lock(it.request.kind))?;
+                let token = ticket.last_token.load(Relaxed);
+                Some(SuspectGuard::Ticket(ticket, token))
+            }
+            Holder::Holding(holding) => {
+                let holding = holding.upgrade().filter(|it| is_same_lock(it.kind))?;
+                let guard = holding.inspect(|record| record.newest_guard_below(None))?;
+                Some(SuspectGuard::Holding(holding, guard))
+            }
+        }
+    }
+}
+
+fn other_client(entry: &LockEntry) -> Option<SuspectGuard> {
+    Frames::find(&entry.name, |view, is_held| {
+        let (holding, guard) = view.holding().filter(|_| is_held)?;
+        (!Arc::ptr_eq(&holding.session, entry.session())).then(|| SuspectGuard::OtherClient {
+            holding: holding.clone(),
+            guard,
+            waiter: entry.session().clone(),
+        })
+    })
+}
+
+impl Suspect {
+    /// Logs a warning if the guard turns out to be stuck. Completes after that, or once it has ended.
+    pub async fn watch(&self) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let Some(runner) = self.runner() else {
+                return;
+            };
+            let cause = match (&self.guard, runner) {
+                (SuspectGuard::OtherClient { .. }, _) if !self.holds_same_lock().await => return,
+                _ if !self.conflicts() => continue,
+                (SuspectGuard::OtherClient { .. }, _) => DeadlockCause::OtherClient,
+                (_, Runner::Future(probe)) => match probe.upgrade() {
+                    Some(probe) if probe.is_suspended().await => DeadlockCause::SuspendedSibling,
+                    _ => continue,
+                },
+                _ => DeadlockCause::BareGuard,
+            };
+            if self.runner().is_some() {
+                telemetry::possible_deadlock(&self.name, cause);
+            }
+            return;
+        }
+    }
+
+    /// Returns what runs under the guard, while that is held by the current task.
+    fn runner(&self) -> Option<Runner> {
+        let runner = match &self.guard {
+            SuspectGuard::Ticket(ticket, token) => {
+                let is_same_guard = ticket.last_token.load(Relaxed) == *token;
+                Runner::Task(ticket.user().filter(|_| is_same_guard)?)
+            }
+            SuspectGuard::Holding(holding, guard) if !holding.remaining(*guard).is_zero() => {
+                holding.inspect(|record| record.runner(*guard).cloned())?
+            }
+            SuspectGuard::OtherClient { holding, guard, .. }
+                if !holding.remaining(*guard).is_zero() =>
+            {
+                return Some(Runner::current());
+            }
+            _ => return None,
+        };
+        let user = match &runner {
+            Runner::Task(user) => *user,
+            Runner::Future(probe) => probe.upgrade()?.user,
+            Runner::Blocking => return None,
+        };
+        (user == User::current()).then_some(runner)
+    }
+
+    /// A reader is in the way of another only if a writer waits between them.
+    fn conflicts(&self) -> bool {
+        let ticket = match &self.guard {
+            SuspectGuard::Ticket(ticket, _) => ticket.clone(),
+            SuspectGuard::Holding(holding, _) | SuspectGuard::OtherClient { holding, .. } => {
+                holding.ticket()
+            }
+        };
+        self.mode == Mode::Write || ticket.request.kind != Kind::Read || ticket.is_contended()
+    }
+
+    /// Asks the waiter's backend whether the other client's ticket is among the lock's holders.
+    async fn holds_same_lock(&self) -> bool {
+        let SuspectGuard::OtherClient {
+            holding, waiter, ..
+        } = &self.guard
+        else {
+            return true;
+        };
+        let ticket = holding.ticket();
+        let locks = waiter.backend.inspect(&self.name).await.unwrap_or_default();
+        let mut holders = locks.iter().flat_map(|lock| &lock.holders);
+        holders.any(|holder| *holder.ticket == *ticket.request.ticket)
+    }
+}

@@ -1,0 +1,226 @@
+//! Acquiring one name: re-enter the caller's holding if there is one, and otherwise run a strategy.
+//!
+//! [`Acquire::find`] is the only place that looks for a holding. What happens inside one is decided
+//! by its [record](crate::engine::reentry::record).
+
+pub mod deadlock;
+mod owner;
+mod strategy;
+pub mod table;
+
+use std::future::pending;
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep_until};
+
+pub use strategy::{Acquire, LockOptions};
+
+use super::local::claim::Claim;
+use super::reentry::call_path::Frames;
+use super::reentry::holding::{Entered, Holding, Rejection};
+use super::reentry::part::GuardPart;
+use super::reentry::record::{Entrant, GuardId, Mode};
+use super::reentry::view::HoldView;
+use crate::error::LockError;
+use table::LockEntry;
+
+/// `Ok(None)` means that the lock was still held by others at the deadline.
+pub type AcquireResult = Result<Option<GuardPart>, LockError>;
+
+/// The holding that an acquire can re-enter.
+struct Found {
+    holding: Arc<Holding>,
+    /// The guard of the innermost enclosing `with`, which may belong to another holding.
+    caller: Option<HoldView>,
+}
+
+enum Reentry {
+    Entered(GuardPart),
+    TimedOut,
+    Rejected(Rejection),
+}
+
+impl Found {
+    fn caller_guard(&self) -> Option<GuardId> {
+        let (holding, guard) = self.caller.as_ref()?.holding()?;
+        Arc::ptr_eq(holding, &self.holding).then_some(guard)
+    }
+
+    /// A re-entry ends with the enclosing `max_hold`.
+    fn deadline(&self) -> Option<Instant> {
+        self.caller.as_ref()?.deadline
+    }
+}
+
+impl Acquire<'_> {
+    /// The fast path: uses a hold that this client already has, without a request or a timer.
+    pub fn try_local(&self, entry: &LockEntry) -> Option<GuardPart> {
+        match self.find(entry).ok()? {
+            Some(found) => {
+                let entered = found.holding.try_enter(self.entrant(&found))?;
+                Some(self.reentered(entry, found, entered))
+            }
+            None => self.try_local_handoff(entry).map(GuardPart::direct),
+        }
+    }
+
+    /// Returns whether [`try_local`](Self::try_local) could succeed.
+    pub fn may_be_local(&self, entry: &LockEntry) -> bool {
+        self.allows_local_handoff() || self.is_reentry(entry)
+    }
+
+    /// Waits for the lock until `deadline`.
+    pub async fn run(&self, entry: &Arc<LockEntry>, deadline: Instant) -> AcquireResult {
+        // The less common paths are boxed to keep this future small.
+        while let Some(found) = self.find(entry)? {
+            match Box::pin(self.reenter(entry, found, deadline)).await? {
+                Reentry::Entered(part) => return Ok(Some(part)),
+                Reentry::TimedOut => return Ok(None),
+                Reentry::Rejected(Rejection::Deadlock) => return Err(LockError::Deadlock),
+                Reentry::Rejected(Rejection::Upgrade) => break,
+                Reentry::Rejected(Rejection::Outside) => {}
+            }
+        }
+        match &self.owner {
+            Some(owner) => Box::pin(self.run_as_owner(entry, owner, deadline)).await,
+            None => Ok(self
+                .run_strategy(entry, deadline)
+                .await?
+                .map(GuardPart::direct)),
+        }
+    }
+
+    /// Wraps a hold that the backend has granted. An owner's hold joins or starts its holding.
+    pub fn part_for(&self, entry: &LockEntry, mut claim: Claim) -> GuardPart {
+        let Some(owner) = &self.owner else {
+            return GuardPart::direct(claim);
+        };
+        if let Ok(Some(found)) = self.find(entry) {
+            match found.holding.adopt(claim, self.entrant(&found)) {
+                Ok(entered) => return self.reentered(entry, found, entered),
+                Err(rejected) => claim = rejected,
+            }
+        }
+        let mut part = GuardPart::direct(claim);
+        if let Some(holding) = part.start_holding(Some(owner), part.view().token) {
+            entry.on_holding_started(holding);
+            entry.owners().slot(owner).register(holding);
+        }
+        if let Some(deadline) = self.enclosing(entry).and_then(|(view, _)| view.deadline) {
+            part.limit_to(deadline);
+        }
+        part
+    }
+
+    /// Returns whether the caller holds the lock in this client, in any mode.
+    pub fn is_reentry(&self, entry: &LockEntry) -> bool {
+        !matches!(self.find(entry), Ok(None))
+    }
+
+    /// Returns whether the caller holds the lock in this client, in at least the requested mode.
+    pub fn is_held_by_caller(&self, entry: &LockEntry) -> bool {
+        let (kind, mode) = (self.options.kind, Mode::from(self.options.kind));
+        let by_path = Frames::find(&entry.name, |view, is_held| {
+            (is_held && self.is_same_lock(entry, view) && Mode::from(view.kind) >= mode)
+                .then_some(())
+        });
+        let by_owner = |owner| entry.owners().slot(owner).find(owner, kind);
+        by_path.is_some()
+            || (self.owner.as_ref())
+                .and_then(by_owner)
+                .is_some_and(|(_, held)| held >= mode)
+    }
+
+    /// Returns the guard of the innermost enclosing `with` of this lock, and whether it is held.
+    pub fn enclosing(&self, entry: &LockEntry) -> Option<(HoldView, bool)> {
+        // A second acquire of a semaphore needs a second permit.
+        if self.options.kind.is_semaphore() {
+            return None;
+        }
+        Frames::find(&entry.name, |view, is_held| {
+            self.is_same_lock(entry, view)
+                .then(|| (view.clone(), is_held))
+        })
+    }
+
+    /// Looks for the holding of the current owner, and then for that of an enclosing `with`.
+    fn find(&self, entry: &LockEntry) -> Result<Option<Found>, LockError> {
+        let caller = match self.enclosing(entry) {
+            Some((_, false)) => return Err(LockError::Lost),
+            enclosing => enclosing.map(|(view, _)| view),
+        };
+        let of_owner = self.owner.as_ref().and_then(|owner| {
+            let (holding, _) = entry.owners().slot(owner).find(owner, self.options.kind)?;
+            Some(holding)
+        });
+        let holding = of_owner.or_else(|| Some(caller.as_ref()?.holding()?.0.clone()));
+        Ok(holding.map(|holding| Found { holding, caller }))
+    }
+
+    async fn reenter(
+        &self,
+        entry: &LockEntry,
+        found: Found,
+        deadline: Instant,
+    ) -> Result<Reentry, LockError> {
+        let caller_ended = async {
+            match &found.caller {
+                Some(caller) => caller.lost().await,
+                None => pending().await,
+            }
+        };
+        let timed_out = async {
+            if Instant::now() < deadline {
+                sleep_until(deadline).await;
+            }
+            found.holding.settled().await;
+        };
+        let entered = tokio::select! {
+            biased;
+            result = found.holding.enter(self.entrant(&found)) => match result {
+                Ok(entered) => entered,
+                Err(rejection) => return Ok(Reentry::Rejected(rejection)),
+            },
+            () = caller_ended => return Ok(Reentry::Rejected(Rejection::Outside)),
+            () = timed_out => return Ok(Reentry::TimedOut),
+        };
+        let (holding, guard, needs_loan) =
+            (found.holding.clone(), entered.guard, entered.needs_loan);
+        let part = self.reentered(entry, found, entered);
+        if needs_loan {
+            part.make_provisional(part.view().lease());
+            holding.lend(guard).await?;
+            part.confirm();
+        }
+        // A waiter's turn may come after the lock has been lost.
+        if part.view().is_held() {
+            Ok(Reentry::Entered(part))
+        } else {
+            Ok(Reentry::Rejected(Rejection::Outside))
+        }
+    }
+
+    fn entrant<'a>(&'a self, found: &Found) -> Entrant<'a> {
+        Entrant {
+            mode: self.options.kind.into(),
+            owner: self.owner.as_ref(),
+            caller: found.caller_guard(),
+            deadline: found.deadline(),
+        }
+    }
+
+    fn reentered(&self, entry: &LockEntry, found: Found, entered: Entered) -> GuardPart {
+        if let Some(owner) = &self.owner {
+            entry.owners().slot(owner).register(&found.holding);
+        }
+        let deadline = found.deadline();
+        GuardPart::reentry(found.holding, entered, self.options.kind, deadline)
+    }
+
+    fn is_same_lock(&self, entry: &LockEntry, view: &HoldView) -> bool {
+        view.holding().is_some_and(|(holding, _)| {
+            Arc::ptr_eq(&holding.session, entry.session())
+                && holding.is_same_lock(self.options.kind)
+        })
+    }
+}

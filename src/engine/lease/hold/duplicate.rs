@@ -1,0 +1,66 @@
+//! A second hold beside one that this client already has.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep};
+
+use super::{Hold, Wait};
+use crate::engine::lease::waiters::Waiters;
+use crate::engine::session::renewal::renew_one;
+use crate::engine::session::ticket::Ticket;
+use crate::engine::session::{RETRY_DELAY, Session};
+use crate::error::LockError;
+use crate::protocol::{Kind, Operation, Reply, Request};
+
+impl Hold {
+    /// Acquires a second hold by re-entering that of `original`.
+    pub async fn duplicate(
+        session: &Arc<Session>,
+        original: &Ticket,
+        kind: Kind,
+    ) -> Result<Self, LockError> {
+        let request = &original.request;
+        let owner = Some(request.owner_or_ticket().into());
+        let ticket = session.register(
+            request.lock.clone(),
+            kind,
+            request.permits,
+            owner,
+            request.lease,
+        );
+        let mut duplicate = Self::new(session.clone(), ticket);
+        while original.is_held() {
+            match duplicate
+                .acquire(&Wait::new(&Waiters::default(), Instant::now()))
+                .await
+            {
+                // A free lock is granted too, so check that there was a hold to re-enter.
+                Ok(token) => {
+                    let renewed = session
+                        .with_retry(|_| renew_one(session, original, None))
+                        .await?;
+                    return token.and(renewed).map(|_| duplicate).ok_or(LockError::Lost);
+                }
+                Err(error @ (LockError::Deadlock | LockError::Refused(_))) => return Err(error),
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+        Err(LockError::Lost)
+    }
+
+    /// Makes `owner` the owner that the backend stores with the hold.
+    pub async fn assign(&self, owner: Arc<str>) -> Result<(), LockError> {
+        let request = Request {
+            owner: Some(owner),
+            ..self.ticket.request.clone()
+        };
+        let reply = self
+            .session
+            .with_retry(|backend| backend.call(Operation::Assign, &request))
+            .await?;
+        match reply {
+            Reply::Granted(_) => Ok(()),
+            _ => Err(LockError::Lost),
+        }
+    }
+}

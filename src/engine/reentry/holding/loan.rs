@@ -1,0 +1,151 @@
+//! Letting an owner that has re-entered a caller's lock re-enter it from other clients too.
+//!
+//! The backend admits an owner only beside a hold in that owner's name, and the caller's hold has
+//! another owner or none. So the holding *lends* the lock: it keeps a second hold for the owner for
+//! as long as the owner has guards here. Afterwards it *recalls* the loan: it releases that hold,
+//! and keeps the owner's siblings out until the owner has no hold in any client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::time::sleep;
+
+use super::Holding;
+use crate::engine::lease::hold::Hold;
+use crate::engine::lease::waiters::RECHECK_INTERVAL;
+use crate::engine::reentry::record::{GuardId, LevelId, Mode, Recall};
+use crate::error::LockError;
+use crate::owner::Owner;
+use crate::protocol::Kind;
+use crate::telemetry;
+
+const FIRST_RECALL_DELAY: Duration = Duration::from_millis(10);
+
+/// The hold in an owner's name. The mutex keeps a recall from overtaking the creation of a hold.
+pub(super) type LentHold = AsyncMutex<Option<Hold>>;
+
+impl Holding {
+    /// Completes when the backend knows `guard` as its owner's. The work continues if the future is
+    /// dropped.
+    pub async fn lend(self: &Arc<Self>, guard: GuardId) -> Result<(), LockError> {
+        let level = self.inspect(|record| record.level_of_guard(guard));
+        let (holding, level) = (self.clone(), level.ok_or(LockError::Lost)?);
+        let lending = self.session.runtime.spawn(async move {
+            let lent = holding.lent_hold(level).ok_or(LockError::Lost)?;
+            holding.match_demand(level, &mut *lent.lock().await).await
+        });
+        match lending.await.unwrap_or(Err(LockError::Closed)) {
+            // A SQL schema that could not be upgraded. Re-entry in this client still works.
+            Err(error @ (LockError::Refused(_) | LockError::Deadlock)) => {
+                telemetry::owner_not_assigned(&self.name, &error);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    pub(super) async fn recall(self: Arc<Self>, recall: Recall) {
+        let mut delay = FIRST_RECALL_DELAY;
+        while let Some(lent) = self.lent_hold(recall.level) {
+            let mut lent = lent.lock().await;
+            if !self.inspect(|record| record.is_current(recall)) {
+                return;
+            }
+            let held = self.shrink_loan(recall.level, &mut lent).await;
+            let is_over = self.update(|state| {
+                // Without an answer, the owner may hold anything.
+                let held = held.unwrap_or(Some(Mode::Write));
+                state.record.on_recalled(recall, held);
+                if !state.record.has_loan(recall.level) {
+                    state.loans.remove(&recall.level);
+                }
+                !state.record.is_current(recall) || !state.is_held()
+            });
+            if is_over {
+                return;
+            }
+            drop(lent);
+            sleep(delay).await;
+            delay = RECHECK_INTERVAL.min(delay * 2);
+        }
+    }
+
+    fn lent_hold(&self, level: LevelId) -> Option<Arc<LentHold>> {
+        let mut state = self.state();
+        (state.record.has_loan(level) && !state.record.is_ended())
+            .then(|| state.loans.entry(level).or_default().clone())
+    }
+
+    /// Gives up what the owner's guards no longer need, and returns the strongest mode in which the
+    /// owner still holds the lock in any client.
+    async fn shrink_loan(
+        self: &Arc<Self>,
+        level: LevelId,
+        lent: &mut Option<Hold>,
+    ) -> Result<Option<Mode>, LockError> {
+        match self.match_demand(level, lent).await {
+            Ok(()) | Err(LockError::Refused(_) | LockError::Deadlock) => {}
+            Err(error) => return Err(error),
+        }
+        let Some((owner, _)) = self.inspect(|record| record.loan_demand(level)) else {
+            return Ok(None);
+        };
+        let locks = self
+            .session
+            .with_retry(|backend| backend.inspect(&self.name))
+            .await?;
+        let holders = locks
+            .iter()
+            .filter(|lock| *lock.name == *self.name)
+            .flat_map(|lock| &lock.holders);
+        Ok(holders
+            .filter(|holder| holder.owner.as_ref() == Some(&owner))
+            .map(|holder| {
+                if holder.is_read {
+                    Mode::Read
+                } else {
+                    Mode::Write
+                }
+            })
+            .max())
+    }
+
+    /// Replaces the lent hold until it has the mode of the owner's strongest guard.
+    async fn match_demand(
+        self: &Arc<Self>,
+        level: LevelId,
+        lent: &mut Option<Hold>,
+    ) -> Result<(), LockError> {
+        loop {
+            let current = lent.as_ref().map(|hold| hold.ticket.request.kind.into());
+            let demand = self.update(|state| {
+                let demand = state.record.loan_demand(level);
+                let demand = demand.and_then(|(owner, mode)| Some((owner, mode?)));
+                let needed = demand.as_ref().map(|(_, mode)| *mode);
+                // From now on, a guard that needs more than this must wait for the next round.
+                state.record.set_lent(level, needed.min(current));
+                (needed != current).then_some(demand)
+            });
+            let replacement = match demand {
+                None => return Ok(()),
+                Some(None) => None,
+                Some(Some((owner, mode))) => Some(self.hold_for(&owner, mode).await?),
+            };
+            if let Some(old) = std::mem::replace(lent, replacement) {
+                // The holding's own hold shows whether the lock was lost.
+                let _ = old.release().await;
+            }
+        }
+    }
+
+    async fn hold_for(&self, owner: &Owner, mode: Mode) -> Result<Hold, LockError> {
+        let kind = match mode {
+            Mode::Read => Kind::Read,
+            Mode::Write => Kind::Write,
+        };
+        let hold = Hold::duplicate(&self.session, &self.pin_ticket(), kind).await?;
+        hold.assign(owner.encoded()).await?;
+        Ok(hold)
+    }
+}

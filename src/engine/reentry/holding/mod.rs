@@ -1,0 +1,302 @@
+//! One lock that one logical holder has in this client: its [`Record`], and the backend's hold.
+//!
+//! Every change goes through [`Holding::update`], which carries out the record's decisions. The
+//! hold is released when the record ends, however many references to the holding remain.
+
+mod entry;
+mod loan;
+mod mode;
+mod tokens;
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use tokio::time::{Instant, timeout};
+
+pub use entry::{Entered, Rejection};
+pub use tokens::{TokenGroup, TokenRaise};
+
+use super::record::{Entrant, GuardId, LevelId, Mode, Record};
+use super::runner::Runner;
+use crate::engine::lease::hold::{Hold, KeptCopy};
+use crate::engine::local::claim::Claim;
+use crate::engine::session::Session;
+use crate::engine::session::ticket::Ticket;
+use crate::error::LossReason;
+use crate::owner::Owner;
+use crate::protocol::{Feature, Kind};
+use crate::sync::MutexExt;
+use crate::telemetry;
+
+pub struct Holding {
+    pub session: Arc<Session>,
+    pub name: Arc<str>,
+    /// The kind of the first guard, which says whether this is a semaphore or a read/write lock.
+    pub kind: Kind,
+    state: Mutex<State>,
+    /// Notified when the timer must fire earlier, or end.
+    timer_changed: Notify,
+    /// Notified when the record has settled, or ended.
+    settled: Notify,
+    /// Held while the write hold is being replaced with a read hold.
+    converting: AsyncMutex<()>,
+}
+
+struct State {
+    record: Record,
+    /// `None` once the record has ended.
+    claim: Option<Claim>,
+    /// The ticket of `claim`, which outlasts it to explain a loss.
+    ticket: Arc<Ticket>,
+    /// The token of the outermost acquire, or of the latest upgrade.
+    granted_token: i64,
+    /// The same, or a higher one that a multi-lock has raised the name to.
+    token: i64,
+    token_groups: Vec<Weak<TokenGroup>>,
+    loans: BTreeMap<LevelId, Arc<loan::LentHold>>,
+    kept_copy: Option<Box<KeptCopy>>,
+    /// When the timer task fires next, if there is one.
+    timer: Option<Instant>,
+}
+
+/// The holds of a holding that has just ended. Dropping them releases them.
+pub struct Remains {
+    // First, so that a detach finds them gone.
+    pub loans: Vec<Hold>,
+    pub claim: Claim,
+}
+
+/// How a guard has left its holding.
+pub struct Departure {
+    pub was_held: bool,
+    pub remains: Option<Remains>,
+    /// The guard was the last writer, and readers remain.
+    pub needs_conversion: bool,
+}
+
+impl Holding {
+    /// Starts a holding, and returns its first guard. `token` is the one that the guard reports.
+    pub fn new(claim: Claim, entrant: Entrant, token: i64) -> (Arc<Self>, GuardId) {
+        let Hold {
+            session, ticket, ..
+        } = claim.hold();
+        let can_lend = session.capabilities().supports(Feature::Assign);
+        let (record, guard) = Record::new(entrant, can_lend);
+        let holding = Arc::new(Self {
+            session: session.clone(),
+            name: ticket.request.lock.clone(),
+            kind: ticket.request.kind,
+            timer_changed: Notify::new(),
+            settled: Notify::new(),
+            converting: AsyncMutex::new(()),
+            state: Mutex::new(State {
+                record,
+                ticket: ticket.clone(),
+                granted_token: claim.hold().token,
+                claim: Some(claim),
+                token,
+                token_groups: Vec::new(),
+                loans: BTreeMap::new(),
+                kept_copy: None,
+                timer: None,
+            }),
+        });
+        if entrant.deadline.is_some() {
+            holding.update(|_| ());
+        }
+        (holding, guard)
+    }
+
+    /// Returns whether a request of this kind, for the same name, is for the same lock.
+    pub fn is_same_lock(&self, requested: Kind) -> bool {
+        if self.kind.is_semaphore() || requested.is_semaphore() {
+            return self.kind == requested;
+        }
+        self.kind.is_read_write() == requested.is_read_write()
+            || !self.supports(Feature::IndependentRwLocks)
+    }
+
+    /// Returns the ticket for observing it. A request needs [`pin_ticket`](Self::pin_ticket).
+    pub fn ticket(&self) -> Arc<Ticket> {
+        self.state().ticket.clone()
+    }
+
+    /// Returns the ticket for use in a request. See [`Ticket::pin`].
+    pub fn pin_ticket(&self) -> Arc<Ticket> {
+        self.ticket().pin()
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.state().is_held()
+    }
+
+    /// Returns how long `guard` stays valid without a renewal, apart from its deadline.
+    pub fn remaining(&self, guard: GuardId) -> Duration {
+        let state = self.state();
+        if state.record.contains(guard) {
+            state.ticket.remaining()
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Returns the mode in which `owner` holds the lock, if it does.
+    pub fn mode_of(&self, owner: &Owner) -> Option<Mode> {
+        let state = self.state();
+        state.record.mode_of(owner).filter(|_| state.is_held())
+    }
+
+    pub fn inspect<T>(&self, query: impl FnOnce(&Record) -> T) -> T {
+        query(&self.state().record)
+    }
+
+    pub fn set_runner(&self, guard: GuardId, runner: Runner) {
+        self.state().record.set_runner(guard, runner);
+    }
+
+    pub fn set_deadline(self: &Arc<Self>, guard: GuardId, deadline: Option<Instant>) {
+        self.update(|state| state.record.set_deadline(guard, deadline));
+    }
+
+    /// Adds a guard that is identical to `guard`, if that is still valid.
+    pub fn share(self: &Arc<Self>, guard: GuardId) -> Option<GuardId> {
+        self.update(|state| state.record.share(guard))
+    }
+
+    pub fn leave(self: &Arc<Self>, guard: GuardId) -> Departure {
+        let ((was_held, needs_conversion), remains) = self.transition(|state| {
+            let was_held = state.record.contains(guard) && state.ticket.is_held();
+            let was_too_strong = state.record.is_held_too_strongly();
+            state.record.leave(guard);
+            (
+                was_held,
+                !was_too_strong && state.record.is_held_too_strongly(),
+            )
+        });
+        Departure {
+            was_held,
+            remains,
+            needs_conversion,
+        }
+    }
+
+    /// Ends the holding without releasing it, if `guard` is its only guard and holds it in `mode`.
+    pub fn dissolve(self: &Arc<Self>, guard: GuardId, mode: Mode) -> Option<Claim> {
+        let (is_sole, remains) = self.transition(|state| {
+            let is_sole = state.record.is_only_guard(guard) && state.record.held() == mode;
+            if is_sole {
+                state.record.leave(guard);
+            }
+            is_sole
+        });
+        remains.filter(|_| is_sole).map(|remains| remains.claim)
+    }
+
+    pub fn kept_copy(&self) -> Option<KeptCopy> {
+        self.state().kept_copy.as_deref().cloned()
+    }
+
+    pub fn set_kept_copy(&self, copy: KeptCopy) {
+        self.state().kept_copy = Some(Box::new(copy));
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        self.session.capabilities().supports(feature)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock_unpoisoned()
+    }
+
+    /// Changes the state, and releases the lock if that ends the record.
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
+        self.transition(change).0
+    }
+
+    /// Changes the state and carries out the effects. Returns the holds if that ends the record.
+    fn transition<T>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut State) -> T,
+    ) -> (T, Option<Remains>) {
+        let now = || self.session.backend.clock()();
+        let mut state = self.state();
+        let was_too_strong = state.record.is_held_too_strongly();
+        state.record.expire(now);
+        let output = change(&mut state);
+        let effects = state.record.advance(now);
+        let must_convert = !was_too_strong && state.record.is_held_too_strongly();
+        let remains = state.take_remains();
+        let (token, old_timer) = (state.token, state.timer);
+        state.timer = old_timer.into_iter().chain(effects.next_deadline).min();
+        let is_timer_earlier = state.timer != old_timer;
+        drop(state);
+
+        if effects.has_expired {
+            telemetry::lock_lost(&self.name, token, LossReason::MaxHold);
+        }
+        if old_timer.is_none() && is_timer_earlier {
+            self.session.runtime.spawn(self.clone().run_timer());
+        } else if old_timer.is_some() && (is_timer_earlier || remains.is_some()) {
+            self.timer_changed.notify_one();
+        }
+        if effects.has_settled || remains.is_some() {
+            self.settled.notify_waiters();
+        }
+        if must_convert {
+            self.spawn_conversion();
+        }
+        for recall in effects.recalls.into_iter().filter(|_| remains.is_none()) {
+            self.session.runtime.spawn(self.clone().recall(recall));
+        }
+        for waker in effects.wakers {
+            waker.wake();
+        }
+        (output, remains)
+    }
+
+    /// Enforces the deadlines of all guards and waiters, so that a hung task cannot keep the lock.
+    async fn run_timer(self: Arc<Self>) {
+        loop {
+            let delay = {
+                let state = self.state();
+                match state.timer {
+                    Some(due) if !state.record.is_ended() => due - state.ticket.now(),
+                    _ => return,
+                }
+            };
+            if timeout(delay, self.timer_changed.notified()).await.is_err() {
+                // If there is another deadline, this starts a new timer.
+                self.state().timer = None;
+                return self.update(|_| ());
+            }
+        }
+    }
+}
+
+impl State {
+    fn is_held(&self) -> bool {
+        !self.record.is_ended() && self.ticket.is_held()
+    }
+
+    fn take_remains(&mut self) -> Option<Remains> {
+        let claim = self.claim.take_if(|_| self.record.is_ended())?;
+        let loans = mem::take(&mut self.loans).into_values();
+        Some(Remains {
+            // A task that has locked one finds the record ended, and releases it.
+            loans: loans
+                .filter_map(|lent| lent.try_lock().ok()?.take())
+                .collect(),
+            claim,
+        })
+    }
+
+    /// Puts `claim` in place of the current one, which the caller must release outside the mutex.
+    fn replace_claim(&mut self, claim: Claim) -> Option<Claim> {
+        self.ticket = claim.ticket().clone();
+        self.record.set_held(self.ticket.request.kind.into());
+        self.claim.replace(claim)
+    }
+}

@@ -1,0 +1,56 @@
+//! Replacing the write hold with a read hold when only readers remain.
+//!
+//! A read that re-enters a write shares the write hold, and so costs no request. The backend learns
+//! of it only if it outlives the last writer. The two holds overlap, so no writer gets in between.
+
+use std::sync::Arc;
+
+use super::Holding;
+use crate::engine::lease::hold::Hold;
+use crate::engine::local::claim::Claim;
+use crate::engine::reentry::record::{GuardId, Record};
+use crate::error::LockError;
+use crate::protocol::{Feature, Kind};
+
+impl Holding {
+    pub fn downgrade(self: &Arc<Self>, guard: GuardId) {
+        self.update(|state| state.record.downgrade(guard));
+    }
+
+    /// Completes when the backend holds the lock no more strongly than the guards need. The work
+    /// continues if the future is dropped.
+    pub async fn converted(self: &Arc<Self>) -> Result<(), LockError> {
+        let conversion = self.session.runtime.spawn(self.clone().convert());
+        conversion.await.unwrap_or(Err(LockError::Closed))
+    }
+
+    pub(super) fn spawn_conversion(self: &Arc<Self>) {
+        // After a failure the write hold stays, which also protects the readers.
+        self.session.runtime.spawn(self.clone().convert());
+    }
+
+    async fn convert(self: Arc<Self>) -> Result<(), LockError> {
+        let _converting = self.converting.lock().await;
+        if !self.supports(Feature::RemoteReentry) || !self.inspect(Record::is_held_too_strongly) {
+            return Ok(());
+        }
+        let read = match Hold::duplicate(&self.session, &self.pin_ticket(), Kind::Read).await {
+            Ok(read) => Claim::dedicated(read),
+            // The last reader has left in the meantime.
+            Err(_) if self.inspect(Record::is_ended) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let surplus = self.update(|state| {
+            if state.record.is_held_too_strongly() && state.is_held() {
+                state.replace_claim(read)
+            } else {
+                Some(read)
+            }
+        });
+        if let Some(Ok(Some(hold))) = surplus.map(Claim::hand_off) {
+            // The two holds are known to have overlapped, so a loss of this one is harmless.
+            let _ = hold.release().await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,256 @@
+//! What a guard owns for one name, and the ways in which it ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
+
+use super::holding::{Entered, Holding};
+use super::record::Entrant;
+use super::runner::Runner;
+use super::view::{HoldView, Source};
+use crate::engine::lease::hold::Hold;
+use crate::engine::local::claim::Claim;
+use crate::error::{LockError, Lost};
+use crate::owner::Owner;
+use crate::protocol::{Kind, Operation};
+
+/// One guard of one name. It owns either a claim, or a guard in a holding's record.
+pub struct GuardPart {
+    view: HoldView,
+    claim: Option<Claim>,
+    /// The part has re-entered a holding, rather than started one.
+    pub is_reentry: bool,
+    has_left: bool,
+}
+
+/// What is left to wait for after a part has ended. It happens even if this is dropped.
+#[must_use]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "a box would cost every release an allocation"
+)]
+pub enum Release {
+    Hold(Hold),
+    Several(Vec<Hold>),
+    /// The holding is becoming a read lock.
+    Conversion(Arc<Holding>),
+}
+
+impl GuardPart {
+    pub fn direct(claim: Claim) -> Self {
+        let hold = claim.hold();
+        Self {
+            view: HoldView {
+                source: Source::Ticket(hold.ticket.clone()),
+                kind: hold.ticket.request.kind,
+                token: hold.token,
+                deadline: None,
+            },
+            claim: Some(claim),
+            is_reentry: false,
+            has_left: false,
+        }
+    }
+
+    pub fn reentry(
+        holding: Arc<Holding>,
+        entered: Entered,
+        kind: Kind,
+        deadline: Option<Instant>,
+    ) -> Self {
+        Self::in_holding(HoldView {
+            source: Source::Holding(holding, entered.guard),
+            kind,
+            token: entered.token,
+            deadline,
+        })
+    }
+
+    /// Returns a second part that is identical to the viewed one, if that is in a holding and valid.
+    pub fn share(view: &HoldView) -> Option<Self> {
+        let (holding, guard) = view.holding()?;
+        Some(Self::in_holding(HoldView {
+            source: Source::Holding(holding.clone(), holding.share(guard)?),
+            ..view.clone()
+        }))
+    }
+
+    fn in_holding(view: HoldView) -> Self {
+        Self {
+            view,
+            claim: None,
+            is_reentry: true,
+            has_left: false,
+        }
+    }
+
+    pub fn view(&self) -> &HoldView {
+        &self.view
+    }
+
+    /// Moves the claim into a new holding of `owner`, if it is not in one yet, and returns that
+    /// holding. `token` is the one that the guard reports.
+    pub fn start_holding(&mut self, owner: Option<&Owner>, token: i64) -> Option<&Arc<Holding>> {
+        let entrant = Entrant {
+            mode: self.view.kind.into(),
+            owner,
+            caller: None,
+            deadline: None,
+        };
+        let (holding, guard) = Holding::new(self.claim.take()?, entrant, token);
+        self.view.source = Source::Holding(holding, guard);
+        self.view.holding().map(|(holding, _)| holding)
+    }
+
+    pub fn set_runner(&self, runner: Runner) {
+        match (&self.view.source, runner) {
+            (Source::Holding(holding, guard), runner) => holding.set_runner(*guard, runner),
+            (Source::Ticket(ticket), Runner::Task(user)) => ticket.move_to(user),
+            (Source::Ticket(_), _) => {}
+        }
+    }
+
+    /// Makes the part end at `deadline` at the latest, even if its guard lives on. It must be in a
+    /// holding.
+    pub fn limit_to(&mut self, deadline: Instant) {
+        self.view.deadline = Some(self.view.deadline.map_or(deadline, |old| old.min(deadline)));
+        self.confirm();
+    }
+
+    /// Makes the part end after `limit` unless it is confirmed first. An acquire that waits while
+    /// it has a part does this, so that it keeps nothing alive if it is no longer polled.
+    pub fn make_provisional(&self, limit: Duration) {
+        match &self.view.source {
+            Source::Ticket(ticket) => ticket.set_deadline(limit),
+            Source::Holding(holding, guard) => {
+                let deadline = self.view.now() + limit;
+                let deadline = self.view.deadline.map_or(deadline, |own| own.min(deadline));
+                holding.set_deadline(*guard, Some(deadline));
+            }
+        }
+    }
+
+    pub fn confirm(&self) {
+        match &self.view.source {
+            Source::Ticket(ticket) => ticket.clear_deadline(),
+            Source::Holding(holding, guard) => holding.set_deadline(*guard, self.view.deadline),
+        }
+    }
+
+    /// Ends the part. The lock passes to other guards or tasks of this client, or is released.
+    pub fn end(mut self) -> Result<Option<Release>, Lost> {
+        if let Some(claim) = self.claim.take() {
+            return Ok(claim.hand_off()?.map(Release::Hold));
+        }
+        self.has_left = true;
+        let (holding, guard) = self
+            .view
+            .holding()
+            .expect("a part has a claim or a holding");
+        let departure = holding.leave(guard);
+        // Only the last guard would learn of the loss from the release.
+        if !departure.was_held {
+            return Err(Lost);
+        }
+        let Some(remains) = departure.remains else {
+            return Ok(departure
+                .needs_conversion
+                .then(|| Release::Conversion(holding.clone())));
+        };
+        let mut holds = remains.loans;
+        if holds.is_empty() {
+            return Ok(remains.claim.hand_off()?.map(Release::Hold));
+        }
+        holds.extend(remains.claim.hand_off()?);
+        Ok(Some(Release::Several(holds)))
+    }
+
+    /// Makes this a read guard. The part must be in a holding, which lets other clients read too
+    /// unless another of its guards writes.
+    pub async fn downgrade(&mut self) -> Result<(), LockError> {
+        let Source::Holding(holding, guard) = &self.view.source else {
+            return Ok(());
+        };
+        self.view.kind = Kind::Read;
+        holding.downgrade(*guard);
+        holding.converted().await
+    }
+
+    /// Creates or extends a kept hold. The caller commits a new one with [`Hold::disown`].
+    pub async fn keep(mut self, duration: Duration) -> Result<Option<Claim>, LockError> {
+        if let Some(claim) = self.take_claim() {
+            return claim.keep(Operation::Keep, duration).await.map(Some);
+        }
+        // Other guards go on using the hold, so keep a second one.
+        let (holding, _) = self
+            .view
+            .holding()
+            .expect("a part has a claim or a holding");
+        if !self.view.is_held() {
+            return Err(LockError::Lost);
+        }
+        let session = &holding.session;
+        if let Some(mut copy) = holding.kept_copy()
+            && copy.extend(session, self.view.kind, duration).await?
+        {
+            holding.set_kept_copy(copy);
+            return Ok(None);
+        }
+        let hold = Hold::duplicate(session, &holding.pin_ticket(), self.view.kind).await?;
+        holding.set_kept_copy(hold.keep(Operation::Keep, duration).await?);
+        Ok(Some(Claim::dedicated(hold)))
+    }
+
+    /// Turns the hold into a kept one that can be resumed. The caller commits it as for `keep`.
+    ///
+    /// This client's other guards are known here, and the backend refuses for those of others.
+    pub async fn detach(mut self, duration: Duration) -> Result<Claim, LockError> {
+        if let Some((holding, _)) = self.view.holding() {
+            holding.converted().await?;
+        }
+        match self.take_claim() {
+            Some(claim) => claim.keep(Operation::Detach, duration).await,
+            None if self.view.is_held() => Err(Hold::reentered(self.view.name())),
+            None => Err(LockError::Lost),
+        }
+    }
+
+    /// Takes the claim, unless another guard shares it or it is held in another mode.
+    pub fn take_claim(&mut self) -> Option<Claim> {
+        match self.view.holding() {
+            Some((holding, guard)) => holding.dissolve(guard, self.view.kind.into()),
+            None => self.claim.take(),
+        }
+    }
+}
+
+impl Drop for GuardPart {
+    fn drop(&mut self) {
+        if let Some((holding, guard)) = self.view.holding().filter(|_| !self.has_left) {
+            holding.leave(guard);
+        }
+    }
+}
+
+impl Release {
+    /// Completes when the lock is available to the next holder, or the backend is unresponsive.
+    pub async fn wait(self) -> Result<(), Lost> {
+        match self {
+            Self::Hold(hold) => hold.release().await,
+            Self::Several(holds) => {
+                let releases = Box::pin(join_all(holds.into_iter().map(Hold::release)));
+                // The holding's own hold is the last, and the only one whose loss matters.
+                releases.await.pop().unwrap_or(Ok(()))
+            }
+            Self::Conversion(holding) => {
+                let limit = holding.session.config.unavailable_after;
+                match Box::pin(timeout(limit, holding.converted())).await {
+                    Ok(Err(LockError::Lost)) => Err(Lost),
+                    _ => Ok(()),
+                }
+            }
+        }
+    }
+}

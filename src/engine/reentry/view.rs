@@ -1,0 +1,115 @@
+//! A read-only view of one guard's hold on one name.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::holding::Holding;
+use super::record::GuardId;
+use crate::engine::session::ticket::Ticket;
+use crate::error::LossReason;
+use crate::protocol::Kind;
+
+/// Observes a hold without keeping it alive.
+#[derive(Clone)]
+pub struct HoldView {
+    pub(super) source: Source,
+    /// The kind that the guard requested, which can differ from its ticket's.
+    pub kind: Kind,
+    /// The fencing token of the outermost acquire of this name.
+    pub token: i64,
+    /// The guard's own `max_hold` deadline or that of an enclosing `with`, whichever is earlier.
+    pub deadline: Option<Instant>,
+}
+
+#[derive(Clone)]
+pub(super) enum Source {
+    Ticket(Arc<Ticket>),
+    Holding(Arc<Holding>, GuardId),
+}
+
+impl HoldView {
+    pub fn name(&self) -> &str {
+        match &self.source {
+            Source::Ticket(ticket) => &ticket.request.lock,
+            Source::Holding(holding, _) => &holding.name,
+        }
+    }
+
+    pub fn holding(&self) -> Option<(&Arc<Holding>, GuardId)> {
+        match &self.source {
+            Source::Ticket(_) => None,
+            Source::Holding(holding, guard) => Some((holding, *guard)),
+        }
+    }
+
+    /// Returns the ticket that backs the guard, for use in a request. See [`Ticket::pin`].
+    pub fn pin_ticket(&self) -> Arc<Ticket> {
+        self.ticket().pin()
+    }
+
+    fn ticket(&self) -> Arc<Ticket> {
+        match &self.source {
+            Source::Ticket(ticket) => ticket.clone(),
+            Source::Holding(holding, _) => holding.ticket(),
+        }
+    }
+
+    /// Returns the token, including any increase by a nested multi-lock or an upgrade.
+    pub fn current_token(&self) -> i64 {
+        self.holding()
+            .and_then(|(holding, guard)| holding.token_of(guard))
+            .unwrap_or(self.token)
+    }
+
+    /// Reads the clock that leases and deadlines are measured with.
+    pub fn now(&self) -> Instant {
+        match &self.source {
+            Source::Ticket(ticket) => ticket.now(),
+            Source::Holding(holding, _) => holding.session.backend.clock()(),
+        }
+    }
+
+    /// Returns how many permits the guard may use.
+    pub fn permits(&self) -> u32 {
+        self.ticket().permits.load(Relaxed)
+    }
+
+    /// Returns the length of the lease.
+    pub fn lease(&self) -> Duration {
+        self.ticket().request.lease
+    }
+
+    pub fn remaining(&self) -> Duration {
+        let lease = match &self.source {
+            Source::Ticket(ticket) => ticket.remaining(),
+            Source::Holding(holding, guard) => holding.remaining(*guard),
+        };
+        lease.min(self.until_deadline())
+    }
+
+    pub fn is_held(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    pub fn loss_reason(&self) -> Option<LossReason> {
+        let is_overdue = self.until_deadline().is_zero();
+        self.ticket()
+            .loss_reason()
+            .or(is_overdue.then_some(LossReason::MaxHold))
+    }
+
+    pub async fn lost(&self) {
+        // The ticket also ends when the holding replaces it.
+        while self.is_held() {
+            let _ = timeout(self.remaining(), self.ticket().lost()).await;
+        }
+    }
+
+    fn until_deadline(&self) -> Duration {
+        self.deadline
+            .map_or(Duration::MAX, |deadline| deadline - self.now())
+    }
+}

@@ -1,0 +1,141 @@
+//! Running fallible work under a lock, with the caller's own error type.
+
+use super::guard::Guard;
+use super::held::Held;
+use super::lock::Lock;
+use super::scoped::Scope;
+use crate::engine::Frames;
+use crate::error::{LockError, WithError};
+use crate::runtime::block_on;
+
+impl Lock {
+    /// Acquires the lock, runs fallible `work`, and releases it. The lock is reentrant within
+    /// `work`, as described for [`with`](Lock::with).
+    ///
+    /// Use [`timeout`](Lock::timeout) to limit the wait for the lock.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work`, or any error of [`lock`](Lock::lock). If the lock is lost,
+    /// `work` is cancelled and the error is [`LockError::Interrupted`]. That error also replaces
+    /// the result of work that has finished; [`with`](Lock::with) returns both.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work` and then releases the lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use lockwright::{Client, LockError};
+    ///
+    /// #[derive(Debug, thiserror::Error)]
+    /// enum BankError {
+    ///     #[error("insufficient funds")]
+    ///     Overdrawn,
+    ///     #[error(transparent)]
+    ///     Lock(#[from] LockError),
+    /// }
+    ///
+    /// async fn withdraw(client: &Client, balance: u32, amount: u32) -> Result<u32, BankError> {
+    ///     let work = |_| async move { balance.checked_sub(amount).ok_or(BankError::Overdrawn) };
+    ///     client.lock("account:7").call(work).await
+    /// }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = Client::connect("memory://").await?;
+    /// assert_eq!(withdraw(&client, 100, 80).await?, 20);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "try_with")]
+    pub fn call<F, Fut, T, E>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<T, E>> + use<F, Fut, T, E>
+    where
+        F: FnOnce(Held) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: From<LockError>,
+    {
+        let lock = self.clone();
+        async move {
+            let guard = lock.lock().await.map_err(|error| lock.explain(error))?;
+            let name = guard.shared_name();
+            let run = Scope::new(guard, Frames::current()).run(work);
+            flatten(run.await, &name)
+        }
+    }
+
+    /// Like [`call`](Lock::call), for synchronous code. `work` runs on the calling thread, so it
+    /// can borrow, and re-enters the lock through this method or [`block_on`].
+    ///
+    /// Blocking work cannot be interrupted when the lock is lost, so it should check
+    /// [`Held::is_held`] or use the fencing token.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Lock::call).
+    ///
+    /// # Panics
+    ///
+    /// Panics if called from an async context. Use [`Guard::with_blocking`] there.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use lockwright::{Client, Lock, LockError, block_on};
+    ///
+    /// fn sum(ledger: &Lock, entries: &[u32]) -> Result<u32, LockError> {
+    ///     ledger.blocking_call(|_| match entries {
+    ///         [] => Ok(0),
+    ///         [first, rest @ ..] => Ok(first + sum(ledger, rest)?),
+    ///     })
+    /// }
+    ///
+    /// let client = block_on(Client::connect("memory://"))?;
+    /// assert_eq!(sum(&client.lock("ledger"), &[1, 2, 3])?, 6);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "blocking_with", alias = "blocking_lock")]
+    pub fn blocking_call<T, E>(&self, work: impl FnOnce(Held) -> Result<T, E>) -> Result<T, E>
+    where
+        E: From<LockError>,
+    {
+        let guard = block_on(self.lock()).map_err(|error| self.explain(error))?;
+        let (name, _standby) = (guard.shared_name(), guard.session().start_standby());
+        let finish = Scope::new(guard, Frames::current()).run_blocking(work);
+        flatten(block_on(finish), &name)
+    }
+
+    /// Adds the lock's name to an acquire's error, and the reason to the loss of an enclosing call.
+    fn explain(&self, error: LockError) -> LockError {
+        let lock = self.display_name();
+        match (error, self.enclosing_loss()) {
+            (LockError::Lost, Some(reason)) => LockError::Interrupted { lock, reason },
+            (error, _) => error.naming(&lock),
+        }
+    }
+}
+
+impl Guard {
+    fn shared_name(&self) -> std::sync::Arc<str> {
+        match &self.multi {
+            Some(_) => self.name().into(),
+            None => self.entries[0].name.clone(),
+        }
+    }
+}
+
+fn flatten<T, E: From<LockError>>(
+    result: Result<Result<T, E>, WithError<Result<T, E>>>,
+    name: &str,
+) -> Result<T, E> {
+    result.map_err(|error| match error {
+        WithError::Lost { reason, .. } => LockError::Interrupted {
+            lock: name.to_owned(),
+            reason,
+        },
+        error => LockError::from(error).naming(name),
+    })?
+}

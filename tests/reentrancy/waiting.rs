@@ -1,0 +1,114 @@
+//! Waiting siblings, futures that are no longer polled, and the deadlock warnings.
+
+use std::cell::{Cell, RefCell};
+
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
+use lockwright::{Client, Owner};
+use tokio::time::{sleep, timeout};
+
+use crate::{HOUR, MILLI, Result, SECOND, clients, logs, poll_once};
+
+fn warnings() -> Vec<String> {
+    let mut lines = logs::thread_lines();
+    lines.retain(|line| line.contains("possible deadlock"));
+    lines
+}
+
+#[tokio::test(start_paused = true)]
+async fn siblings_take_turns_in_order_without_a_warning() -> Result {
+    let (_collecting, [client]) = (logs::collect(), clients().await);
+    let (lock, order) = (client.lock("a"), RefCell::new(Vec::new()));
+    for hold in [10 * MILLI, 2 * SECOND] {
+        let turn = async |n| {
+            let record = async |_| {
+                order.borrow_mut().push(n);
+                sleep(hold).await;
+            };
+            sleep(n * MILLI).await;
+            lock.with(record).await
+        };
+        let all = || try_join_all((0..200).map(turn));
+        lock.with(|_| all()).await??;
+        assert!(order.take().is_sorted());
+        all().await?;
+        order.take();
+    }
+    assert_eq!(warnings(), [""; 0]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_owners_take_turns_below_a_caller() -> Result {
+    let [client] = clients().await;
+    let (lock, inside) = (client.lock("a"), Cell::new(false));
+    let turn = async |_| {
+        let work = async |_| {
+            assert!(!inside.replace(true), "a sibling is inside");
+            sleep(MILLI).await;
+            inside.set(false);
+            lock.with(async |_| ()).await
+        };
+        Owner::new()
+            .scope(lock.call(async |held| anyhow::Ok(work(held).await?)))
+            .await
+    };
+    let all = lock.call(|_| try_join_all((0..100).map(turn)));
+    assert_eq!(timeout(HOUR, all).await??.len(), 100);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn loop_body_overtakes_unpolled_stream_items() -> Result {
+    let [client] = clients().await;
+    let lock = client.lock("a");
+    let post = || lock.with(|_| sleep(MILLI));
+    let work = async |_| {
+        let mut items = stream::iter(0..8).map(|_| post()).buffer_unordered(4);
+        while items.next().await.transpose()?.is_some() {
+            post().await?;
+        }
+        anyhow::Ok(())
+    };
+    timeout(HOUR, lock.call(work)).await?
+}
+
+#[tokio::test(start_paused = true)]
+async fn unpolled_acquire_does_not_block_local_tasks_indefinitely() -> Result {
+    let [client] = clients().await;
+    let lock = client.lock("a");
+    let guard = lock.lock().await?;
+    let mut parked = Box::pin(lock.lock());
+    assert!(poll_once(&mut parked).await.is_pending());
+    drop(guard);
+    assert!(lock.try_lock_for(32 * SECOND).await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn suspended_sibling_is_named() -> Result {
+    let (_collecting, [client]) = (logs::collect(), clients().await);
+    let lock = client.lock("a");
+    let work = async |_| {
+        let mut suspended = Box::pin(lock.with(|_| sleep(MILLI)));
+        assert!(poll_once(&mut suspended).await.is_pending());
+        lock.try_lock_for(5 * SECOND).await
+    };
+    assert!(lock.call(work).await?.is_none());
+    assert!(matches!(&warnings()[..], [line] if line.contains("no longer polls")));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_client_is_named_only_on_the_same_backend() -> Result {
+    let (_collecting, [one, other]) = (logs::collect(), clients().await);
+    let unrelated = Client::connect("memory://").await?;
+    let _busy = tokio::spawn(unrelated.lock("a").lock()).await??;
+    for (client, expected) in [(unrelated, 0), (other, 1)] {
+        let wait = client.lock("a").try_lock_for(5 * SECOND);
+        assert!(one.lock("a").call(|_| wait).await?.is_none());
+        assert_eq!(warnings().len(), expected);
+    }
+    assert!(warnings()[0].contains("another Client"));
+    Ok(())
+}
