@@ -1,0 +1,78 @@
+//! The direction of imports between the layers of `docs/architecture.md`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// From the bottom up. A module may import only those before it.
+const CRATE: &[&str] = &[
+    "sync",
+    "error",
+    "duration",
+    "owner",
+    "runtime",
+    "clock",
+    "telemetry",
+    "url",
+    "tls",
+    "protocol",
+    "backend",
+    "engine",
+    "locks",
+    "client",
+];
+const ENGINE: &[&str] = &["session", "lease", "local", "reentry", "acquire", "multi"];
+
+#[test]
+fn imports_point_downwards() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut violations = upward_imports(&src, CRATE, &["crate::"]);
+    let engine_prefixes = ["crate::engine::", "super::"];
+    violations.extend(upward_imports(
+        &src.join("engine"),
+        ENGINE,
+        &engine_prefixes,
+    ));
+    for layer in ["engine", "locks"] {
+        violations.extend(imports(&src.join(layer), "crate::backend"));
+    }
+    assert_eq!(violations, [""; 0]);
+}
+
+fn upward_imports(root: &Path, layers: &[&str], prefixes: &[&str]) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (index, layer) in layers.iter().enumerate() {
+        for higher in &layers[index + 1..] {
+            for prefix in prefixes {
+                violations.extend(imports(&root.join(layer), &format!("{prefix}{higher}::")));
+            }
+        }
+    }
+    violations
+}
+
+/// Returns the lines of a module that name `path`, apart from comments and tests.
+fn imports(module: &Path, path: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for file in source_files(module) {
+        let text = fs::read_to_string(&file).unwrap();
+        let code = text.lines().take_while(|line| *line != "mod tests {");
+        found.extend(
+            code.filter(|line| !line.trim_start().starts_with("//") && line.contains(path))
+                .map(|line| format!("{}: {line}", file.display())),
+        );
+    }
+    found
+}
+
+fn source_files(module: &Path) -> Vec<PathBuf> {
+    if module.ends_with("tests") {
+        return Vec::new();
+    }
+    if !module.is_dir() {
+        return vec![module.with_extension("rs")];
+    }
+    let entries = fs::read_dir(module).unwrap();
+    entries
+        .flat_map(|entry| source_files(&entry.unwrap().path().with_extension("")))
+        .collect()
+}
