@@ -16,14 +16,14 @@ struct Account {
 /// The future is boxed because it is recursive.
 fn total<'a>(ledger: &'a Lock, account: &'a Account) -> BoxFuture<'a, Result<u64>> {
     Box::pin(async move {
-        let sum = ledger.with(|_| async move {
+        let sum = ledger.call(|_| async move {
             let mut sum = account.balance;
             for child in &account.children {
                 sum += total(ledger, child).await?;
             }
             Ok(sum)
         });
-        sum.await?
+        sum.await
     })
 }
 

@@ -146,6 +146,13 @@ fn flash_sale_with_fencing_tolerates_a_paused_worker(backend: Backend) {
     );
 }
 
+on_both_backends!(tour_prints_what_the_readme_shows);
+fn tour_prints_what_the_readme_shows(backend: Backend) {
+    let text = output(backend, "tour", &[]);
+    let readme = include_str!("../../README.md");
+    assert!(readme.contains(&format!("```text\n{text}```")), "{text}");
+}
+
 on_both_backends!(fencing_rejects_a_stale_write);
 fn fencing_rejects_a_stale_write(backend: Backend) {
     assert_prints(
