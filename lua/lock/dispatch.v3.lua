@@ -9,6 +9,7 @@ local OPERATIONS = {
   try = acquire,
   enter = acquire,
   renew = renew,
+  assign = assign,
   keep = keep,
   detach = detach,
   release = release,

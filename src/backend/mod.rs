@@ -17,8 +17,6 @@
 //!
 //! Start with `memory`, which states the locking rules in plain Rust.
 
-#[cfg(test)]
-mod detach_tests;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod ephemeral;
 #[cfg(feature = "etcd")]
@@ -29,6 +27,8 @@ mod mysql;
 #[cfg(feature = "network")]
 mod net;
 mod options;
+#[cfg(test)]
+mod owner_tests;
 #[cfg(feature = "network")]
 mod policy;
 #[cfg(feature = "postgres")]

@@ -59,9 +59,12 @@ impl ConnectionPolicy {
     /// round-trip time may be out of date.
     #[allow(dead_code, reason = "etcd and ZooKeeper have no lease per lock")]
     pub fn observe(&self, operation: Operation, request: &Request) {
-        use Operation::{Acquire, Reenter, Renew, Transfer, TryAcquire};
+        use Operation::{Acquire, Assign, Reenter, Renew, Transfer, TryAcquire};
         if request.lease < self.client_lease
-            && matches!(operation, Acquire | TryAcquire | Reenter | Renew | Transfer)
+            && matches!(
+                operation,
+                Acquire | TryAcquire | Reenter | Renew | Assign | Transfer
+            )
         {
             let millis = (request.lease.as_millis() as u64).next_multiple_of(LEASE_STEP_MILLIS);
             let lease = Duration::from_millis(millis);

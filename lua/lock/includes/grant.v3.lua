@@ -13,10 +13,11 @@ local function can_grant(state, request)
   -- beside each other and a writer fits only alone.
   local permits_fit = state.used_permits + request.permits <= tonumber(size_for(state, request))
   local limits_agree = state.used_permits == 0 or state.limit == request.limit
-  -- The reentrancy rule: the owner of all current holds may add any hold. This covers re-entry,
-  -- a writer that also reads, and an upgrade by the only reader.
-  local is_sole_owner = state.permits_by_owner[owner_of(request)] == state.used_permits
-  return (permits_fit and limits_agree) or is_sole_owner
+  -- The reentrancy rule: an owner with an exclusive hold may add any hold, whatever other holds
+  -- exist. So may the owner of all current holds, which covers an upgrade by the only reader.
+  local owner = owner_of(request)
+  local may_reenter = state.exclusive_by_owner[owner] ~= nil or state.permits_by_owner[owner] == state.used_permits
+  return (permits_fit and limits_agree) or may_reenter
 end
 
 -- Returns the limit of the current holders, if they and the request disagree on a semaphore's size.

@@ -11,6 +11,10 @@ local function count_hold(state, hold, sign)
   state.used_permits = state.used_permits + permits
   state.holder_count = state.holder_count + sign
   state.exclusive_count = state.exclusive_count + (hold.permits == hold.limit and sign or 0)
+  if hold.permits == ALL_PERMITS then
+    local count = (state.exclusive_by_owner[owner] or 0) + sign
+    state.exclusive_by_owner[owner] = count > 0 and count or nil
+  end
 end
 
 -- Records a hold or liveness lease that is in the hash.
@@ -66,6 +70,7 @@ local function scan_hash(lock)
     exclusive_count = 0, -- the holds that have all permits
     used_permits = 0,
     permits_by_owner = {},
+    exclusive_by_owner = {}, -- the number of holds with ALL_PERMITS
     limit = false, -- the permit limit of the current holders
     liveness_leases = {}, -- by ticket
   }

@@ -1,6 +1,7 @@
 --[[
   renew    restarts the lease of a hold, and raises the lock's token to the token floor
-  keep     also separates the hold from its client and owner. It then expires with this lease
+  assign   also makes the request's owner the owner of the hold
+  keep     like `renew`, and separates the hold from its client and owner, until this lease ends
   detach   like `keep`, unless the hold conflicts with another one that is not kept
 
   KEYS   the hash, the queue. The queue is left out while the cluster slot migrates
@@ -13,15 +14,14 @@
 ]]
 
 -- Gives the caller's hold a new lease under the field `new_ticket`, where a retry finds it.
-local function extend(lock, request, new_ticket)
+-- Without `new_owner`, the hold keeps its owner.
+local function extend(lock, request, new_ticket, new_owner)
   local stored = redis.call('HMGET', lock.key, 'token', request.ticket, new_ticket)
   local hold = if_live(lock, parse_hold(new_ticket, stored[2])) or if_live(lock, parse_hold(new_ticket, stored[3]))
   if not hold then
     return 'gone'
   end
-  if new_ticket ~= request.ticket then
-    hold.owner = '' -- so that it cannot be re-entered
-  end
+  hold.owner = new_owner or hold.owner
   local token = request.token_floor > tonumber(stored[1]) and format_int(request.token_floor) or stored[1]
 
   redis.call('HDEL', lock.key, request.ticket) -- also for maxmemory
@@ -35,8 +35,13 @@ local function renew(lock, request)
   return extend(lock, request, request.ticket)
 end
 
+local function assign(lock, request)
+  return extend(lock, request, request.ticket, request.owner)
+end
+
+-- A kept hold has no owner, so that it cannot be re-entered.
 local function keep(lock, request)
-  return extend(lock, request, kept_ticket(request.ticket))
+  return extend(lock, request, kept_ticket(request.ticket), '')
 end
 
 -- Whoever resumed a re-entered hold would share the lock, and its token, with the owner.

@@ -5,7 +5,7 @@ use simulation::database::Message;
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, mutate_script, seeds};
 
-use crate::script_versions::v1_with_early_liveness_lease;
+use crate::script_versions::v1_with_current_rules;
 use crate::workload::{self, Call, canonical};
 
 /// Returns calls that can be batched, alternating at random between two locks at a time.
@@ -85,7 +85,7 @@ fn batch_matches_separate_calls_of_version_1() {
             seed,
             &mut requests(seed),
             LOCK_SCRIPT,
-            &v1_with_early_liveness_lease(),
+            &v1_with_current_rules(),
         );
     }
 }
@@ -121,24 +121,14 @@ fn fast_paths_match_the_general_rules() {
 #[should_panic(expected = "differ")]
 fn detects_a_fast_path_that_overtakes_a_deferred_request() {
     let script = mutate_script("if not batch.deferred[key] then", "if true then");
-    compare(
-        0,
-        &mut requests(0),
-        &script,
-        &v1_with_early_liveness_lease(),
-    );
+    compare(0, &mut requests(0), &script, &v1_with_current_rules());
 }
 
 #[test]
 #[should_panic(expected = "differ")]
 fn detects_state_that_is_stale_after_a_renewal() {
     let script = mutate_script("lock.state, lock.hash = nil, nil -- a later", "--");
-    compare(
-        0,
-        &mut requests(0),
-        &script,
-        &v1_with_early_liveness_lease(),
-    );
+    compare(0, &mut requests(0), &script, &v1_with_current_rules());
 }
 
 #[test]
@@ -173,11 +163,6 @@ fn batch_scans_the_holders_and_the_queue_once() {
 fn detects_a_fast_handoff_that_hides_contention() {
     let script = mutate_script("local flag = waiters[2]", "local flag = false");
     for seed in 0..5 {
-        compare(
-            seed,
-            &mut requests(seed),
-            &script,
-            &v1_with_early_liveness_lease(),
-        );
+        compare(seed, &mut requests(seed), &script, &v1_with_current_rules());
     }
 }

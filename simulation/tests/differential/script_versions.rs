@@ -1,4 +1,4 @@
-//! Versions 1 and 2 of the lock script must be interchangeable, because old and new clients share
+//! Versions 1 and 3 of the lock script must be interchangeable, because old and new clients share
 //! locks during an upgrade.
 
 use simulation::server::Server;
@@ -8,9 +8,29 @@ use crate::workload::{self, Coverage, canonical};
 
 const LOCK_SCRIPT_V1: &str = include_str!("../../../lua/lock.v1.lua");
 
-/// Adds the one rule that only version 2 has: a request that is blocked by nothing but the queue
-/// starts the head's liveness lease. Version 1 starts it on a recheck.
-pub fn v1_with_early_liveness_lease() -> String {
+/// Returns version 1 with the two rules that later versions have added.
+pub fn v1_with_current_rules() -> String {
+    with_exclusive_reentry(&with_early_liveness_lease(LOCK_SCRIPT_V1))
+}
+
+fn replace_once(script: &str, anchor: &str, replacement: &str) -> String {
+    assert_eq!(script.matches(anchor).count(), 1, "{anchor}");
+    script.replace(anchor, replacement)
+}
+
+/// An owner with an exclusive hold re-enters beside any holds. Version 1 needs it to own them all.
+fn with_exclusive_reentry(script: &str) -> String {
+    const COUNT: &str = "lock.holds[ask.ticket], lock.since[ask.ticket] = ends, since";
+    const RECORD: &str = " if ask.permits == ALL then lock.writers[owner] = true end";
+    let script = replace_once(script, "owners = {}", "owners = {}, writers = {}");
+    let script = replace_once(&script, COUNT, &[COUNT, RECORD].concat());
+    let rule = "return fits or lock.writers[owner_of(ask)] or";
+    replace_once(&script, "return fits or", rule)
+}
+
+/// A request that is blocked by nothing but the queue starts the head's liveness lease. Version 1
+/// starts it on a recheck.
+fn with_early_liveness_lease(script: &str) -> String {
     const ANCHOR: &str = "if operation == 'try' then return 'busy' end";
     const RULE: &str = "
         if first and not lock.is_head_watched and not lock.holds[first.ticket] and admits(me) then
@@ -20,13 +40,12 @@ pub fn v1_with_early_liveness_lease() -> String {
           lock.is_head_watched = true
         end
     ";
-    assert_eq!(LOCK_SCRIPT_V1.matches(ANCHOR).count(), 1);
-    LOCK_SCRIPT_V1.replace(ANCHOR, &[RULE, ANCHOR].concat())
+    replace_once(script, ANCHOR, &[RULE, ANCHOR].concat())
 }
 
 #[test]
 fn replies_messages_and_state_are_identical() {
-    let reference = v1_with_early_liveness_lease();
+    let reference = v1_with_current_rules();
     let mut coverage = Coverage::default();
     for seed in seeds(20) {
         println!("LOCKWRIGHT_SEED={seed}");

@@ -159,6 +159,7 @@ impl Backend for SimulatedBackend {
                 Feature::CountingSemaphores,
                 Feature::KeptHolds,
                 Feature::RemoteReentry,
+                Feature::Assign,
                 Feature::PerLockLeases,
                 Feature::Transfer,
                 Feature::Resize,

@@ -12,7 +12,7 @@ use tokio::time::{Instant, advance};
 use super::{MemoryBackend, Server};
 use crate::backend::redis::scripts::{self, Script};
 use crate::protocol::Operation::{
-    self, Acquire, Detach, Keep, Reenter, Release, Renew, Resize, Revoke, TryAcquire,
+    self, Acquire, Assign, Detach, Keep, Reenter, Release, Renew, Resize, Revoke, TryAcquire,
 };
 use crate::protocol::{
     ALL_PERMITS, BackendHandle, Event, Kind, LockInfo, Reply, Request, TicketInfo, codec,
@@ -40,7 +40,7 @@ async fn random_operations_have_the_same_outcome() {
 
     let operations = [
         Acquire, Acquire, Acquire, Acquire, TryAcquire, Reenter, Renew, Keep, Release, Revoke,
-        Detach, Resize,
+        Detach, Resize, Assign,
     ];
     let mut harness = Harness::new();
     let mut reply_kinds = BTreeSet::new();
@@ -57,11 +57,15 @@ async fn random_operations_have_the_same_outcome() {
             advance(Duration::from_millis(pause)).await;
 
             let recent = &requests[requests.len().saturating_sub(4 * CLIENTS)..];
-            let request = pick(recent);
+            let mut request = pick(recent);
             let operation = match pick(&operations) {
                 Resize if request.limit == ALL_PERMITS || lock % 4 == 1 => Acquire,
                 operation => operation,
             };
+            // On a semaphore, another owner could re-enter with a different limit.
+            if operation == Assign && lock % 2 == 0 {
+                request.owner = pick(&[None, Some("ann"), Some("bob 2")]).map(Arc::from);
+            }
             let reply = harness.call(operation, &request).await;
             reply_kinds.insert(reply.split(' ').next().unwrap().to_owned());
         }

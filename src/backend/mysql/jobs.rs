@@ -16,6 +16,8 @@ pub type Responder<T> = oneshot::Sender<Result<T>>;
 
 pub enum Job {
     Call(Call),
+    /// A `Reenter` with the rule of [`super::precondition::exclusive_reentry`].
+    ExclusiveReentry(Call),
     AcquireAll {
         requests: Vec<Request>,
         reply: Responder<Reply>,
@@ -44,15 +46,15 @@ impl Job {
         match self {
             Self::Inspect(Inspection { reply, .. }) => reply.is_closed(),
             Self::Query { reply, .. } => reply.is_closed(),
-            Self::Call(_) | Self::AcquireAll { .. } => false,
+            Self::Call(_) | Self::ExclusiveReentry(_) | Self::AcquireAll { .. } => false,
         }
     }
 
     pub fn fail(self, error: BackendError) {
         match self {
-            Self::Call(Call { reply, .. }) | Self::AcquireAll { reply, .. } => {
-                drop(reply.send(Err(error)))
-            }
+            Self::Call(Call { reply, .. })
+            | Self::ExclusiveReentry(Call { reply, .. })
+            | Self::AcquireAll { reply, .. } => drop(reply.send(Err(error))),
             Self::Inspect(Inspection { reply, .. }) => drop(reply.send(Err(error))),
             Self::Query { reply, .. } => drop(reply.send(Err(error))),
         }

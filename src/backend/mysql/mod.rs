@@ -61,6 +61,7 @@ const CAPABILITIES: Capabilities = Capabilities {
         Feature::FencedValues,
         Feature::KeptHolds,
         Feature::RemoteReentry,
+        Feature::Assign,
         Feature::PerLockLeases,
         Feature::Transfer,
         Feature::Resize,
@@ -94,6 +95,24 @@ struct MySqlBackend {
 }
 
 impl MySqlBackend {
+    async fn submit(
+        &self,
+        job: fn(Call) -> Job,
+        operation: Operation,
+        request: &Request,
+    ) -> Result<Reply> {
+        let request = request.clone();
+        self.worker
+            .submit(|reply| {
+                job(Call {
+                    operation,
+                    request,
+                    reply,
+                })
+            })
+            .await
+    }
+
     async fn query<T: FromRow>(&self, sql: String) -> Result<Vec<T>> {
         decode_rows(
             self.worker
@@ -130,16 +149,19 @@ impl Backend for MySqlBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.worker
-            .submit(|reply| {
-                Job::Call(Call {
-                    operation,
-                    request: request.clone(),
-                    reply,
-                })
-            })
-            .await
-            .inspect(|_| self.policy.observe(operation, request))
+        loop {
+            let reply = self.submit(Job::Call, operation, request).await?;
+            self.policy.observe(operation, request);
+            if reply != Reply::Deadlock {
+                return Ok(reply);
+            }
+            let reentry = self.submit(Job::ExclusiveReentry, Operation::Reenter, request);
+            match reentry.await? {
+                // The owner has released its holds since the first reply.
+                Reply::Busy => {}
+                reply => return Ok(reply),
+            }
+        }
     }
 
     async fn try_acquire_all(&self, requests: &[Request]) -> Result<Reply> {

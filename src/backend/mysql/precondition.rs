@@ -1,42 +1,103 @@
-//! The operations that have a precondition which the stored procedures do not check.
+//! The rules that the stored procedures lack: preconditions, `Assign` and exclusive re-entry.
 //!
-//! The client sends the check and the operation as one transaction in one packet. It needs no new
+//! The client sends the rule and the operation as one transaction in one packet. It needs no new
 //! procedure, which a user without DDL rights could not install.
 
 use super::connection::Connection;
 use super::keys::literal;
 use crate::protocol::{ALL_PERMITS, BackendError, Operation, Request, Result, codec};
 
-/// Returns the statements for `operation`, if it has a precondition. They select its reply.
+/// Returns the statements for `operation`, if the procedures lack it. They select its reply.
 pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<String> {
-    let Request { permits, limit, .. } = request;
-    let (stored_operation, refusal) = match operation {
-        Operation::Detach => (Operation::Keep, reentered(key, request)),
-        Operation::Resize => (Operation::Resize, other_limit(key, *limit)),
+    let unless = |refusal: String, operation: Operation| {
+        let choice = format!("IF(@refusal IS NULL, '{}', 'size')", operation.wire_name());
+        format!(
+            "SELECT ({refusal}) INTO @refusal;
+            {};
+            SET @reply = COALESCE(CAST(@refusal AS BINARY), @reply)",
+            dispatch(&choice, key, request),
+        )
+    };
+    let body = match operation {
+        Operation::Detach => unless(reentered(key, request), Operation::Keep),
+        Operation::Resize => unless(other_limit(key, request.limit), Operation::Resize),
+        Operation::Assign => assign(key, request),
         _ => return None,
     };
-    let arguments = format!(
-        "{}, {}, '', {permits}, {limit}, {}, 0, {}, 0, @now, @reply",
-        literal(key),
-        literal(&*request.ticket),
-        request.lease.as_micros(),
-        codec::encode_token_hint(request.token_hint),
+    Some(serialized(key, request, &body))
+}
+
+/// Returns the statements for a `Reenter` after the procedures have reported a deadlock.
+///
+/// They admit an owner only if it has all the holds. If the owner has an exclusive one, these
+/// statements add the hold. `enter` then counts its permits, and confirms it as it would for a retry.
+pub fn exclusive_reentry(key: &str, request: &Request) -> String {
+    let Request { permits, limit, .. } = request;
+    let body = format!(
+        "SELECT COALESCE(MAX(owner = {owner} AND permits = {ALL_PERMITS} AND expires_at > @now)
+                AND NOT MAX(ticket = {ticket}), FALSE)
+            INTO @admits FROM lockwright_holds WHERE lock_name = {key};
+        DELETE FROM lockwright_waiters WHERE lock_name = {key} AND ticket = {ticket} AND @admits;
+        SET @dequeued = ROW_COUNT();
+        UPDATE lockwright_locks SET waiter_count = waiter_count - @dequeued WHERE lock_name = {key};
+        INSERT INTO lockwright_holds
+            (lock_name, ticket, owner, permits, permit_limit, acquired_at, expires_at, is_contended)
+            SELECT lock_name, {ticket}, {owner}, {permits}, {limit}, @now, @now + {lease}, waiter_count > 0
+            FROM lockwright_locks WHERE lock_name = {key} AND @admits;
+        {enter}",
+        enter = dispatch("'enter'", key, request),
+        key = literal(key),
+        ticket = literal(&*request.ticket),
+        owner = literal(request.owner_or_ticket()),
+        lease = request.lease.as_micros(),
     );
-    // `size` locks the name's row and changes nothing.
-    Some(format!(
+    serialized(key, request, &body)
+}
+
+/// Runs `body` in a transaction that has locked the name's row, and selects `@reply`. `@now` is the
+/// time at which the row was locked.
+fn serialized(key: &str, request: &Request, body: &str) -> String {
+    // `size` locks the row and changes nothing.
+    format!(
         "CALL lockwright_require_primary_v1();
         CALL lockwright_now_v1(@now);
         START TRANSACTION;
-        CALL lockwright_dispatch_v1('size', {arguments});
-        SELECT ({refusal}) INTO @refusal;
-        CALL lockwright_dispatch_v1(IF(@refusal IS NULL, '{}', 'size'), {arguments});
+        {};
+        CALL lockwright_now_v1(@now);
+        {body};
         COMMIT;
-        SELECT COALESCE(CAST(@refusal AS BINARY), @reply)",
-        stored_operation.wire_name()
-    ))
+        SELECT @reply",
+        dispatch("'size'", key, request),
+    )
 }
 
-/// Runs the result of [`statements`], and returns the reply.
+/// Executes the stored operation that the expression `operation` names, and sets `@reply`.
+fn dispatch(operation: &str, key: &str, request: &Request) -> String {
+    let Request { permits, limit, .. } = request;
+    format!(
+        "CALL lockwright_dispatch_v1({operation}, {}, {}, {}, {permits}, {limit}, {}, 0, {}, 0, @now, @reply)",
+        literal(key),
+        literal(&*request.ticket),
+        literal(request.owner_or_ticket()),
+        request.lease.as_micros(),
+        codec::encode_token_hint(request.token_hint),
+    )
+}
+
+/// Changes the owner of a live hold, and renews it.
+fn assign(key: &str, request: &Request) -> String {
+    format!(
+        "UPDATE lockwright_holds SET owner = {owner}
+        WHERE lock_name = {key} AND ticket = {ticket} AND expires_at > @now;
+        {renew}",
+        renew = dispatch("'renew'", key, request),
+        key = literal(key),
+        ticket = literal(&*request.ticket),
+        owner = literal(request.owner_or_ticket()),
+    )
+}
+
+/// Runs the result of [`statements`] or [`exclusive_reentry`], and returns the reply.
 pub async fn execute(connection: &mut Connection, statements: &str) -> Result<String> {
     let result = connection.query::<String>(statements).await;
     // The server skips the remaining statements. After any other error, the session is closed.

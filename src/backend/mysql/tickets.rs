@@ -27,7 +27,7 @@ impl Tickets {
         let ticket = &request.ticket;
         match (operation, reply) {
             // A waiter's renewal fails without affecting its queue entry.
-            (Operation::Renew, Reply::NotHeld) => {
+            (Operation::Renew | Operation::Assign, Reply::NotHeld) => {
                 self.holds.remove(ticket);
                 return;
             }

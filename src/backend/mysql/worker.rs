@@ -129,6 +129,12 @@ impl<'a> Worker<'a> {
                         calls.push(call);
                     }
                 },
+                Job::ExclusiveReentry(call) => {
+                    self.run_batch(calls).await?;
+                    let key = self.config.keys.qualify(&call.request.lock);
+                    let sql = precondition::exclusive_reentry(&key, &call.request);
+                    return self.run_alone(call, &sql).await;
+                }
                 Job::Inspect(inspection) => self.inspections.push(inspection),
                 Job::AcquireAll { requests, reply } => {
                     self.run_batch(calls).await?;
@@ -143,7 +149,7 @@ impl<'a> Worker<'a> {
         self.run_batch(calls).await
     }
 
-    /// Executes a call that has a precondition, in a transaction of its own.
+    /// Executes a call that has its own statements, in a transaction of its own.
     async fn run_alone(&mut self, call: Call, sql: &str) -> Result<()> {
         match precondition::execute(&mut self.connection, sql).await {
             Ok(reply) => {

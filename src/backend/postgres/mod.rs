@@ -44,6 +44,7 @@ use crate::url::Url;
 const CAPABILITIES: Capabilities = Capabilities {
     name: "PostgreSQL",
     features: &[
+        Feature::Assign,
         Feature::Transfer,
         Feature::Resize,
         Feature::Semaphores,
@@ -59,10 +60,10 @@ const CAPABILITIES: Capabilities = Capabilities {
     renewal_batch_size: 1,
 };
 
-/// Lacks the first two features, which need the functions of version 2.
+/// Lacks the first three features, which need the functions of version 2.
 const V1_CAPABILITIES: Capabilities = Capabilities {
     name: "PostgreSQL (schema version 1)",
-    features: CAPABILITIES.features.split_at(2).1,
+    features: CAPABILITIES.features.split_at(3).1,
     ..CAPABILITIES
 };
 
@@ -113,6 +114,16 @@ impl PostgresBackend {
     /// Returns false for the ticket of a kept or detached hold, or of another client.
     fn is_own_ticket(&self, ticket: &str) -> bool {
         ticket.split(':').next() == Some(&self.client_id)
+    }
+
+    async fn execute(&self, call: LockCall, request: &Request) -> Result<Reply> {
+        let rows = self.connection.execute(Command::Lock(call)).await?;
+        match &*rows.concat() {
+            "unsupported" => Err(BackendError::permanent(
+                "this operation needs version 2 of the lockwright schema (upgrade it as the schema's owner)",
+            )),
+            reply => codec::decode_reply(reply, request.lease),
+        }
     }
 
     /// Stores a multi-lock's common token, which its owner's re-entries from other clients receive.
@@ -179,14 +190,13 @@ impl Backend for PostgresBackend {
         }
         self.maintenance.on_request(operation, &request.ticket);
         let call = LockCall::new(operation, self.keys.qualify(&request.lock), request);
-        let rows = self.connection.execute(Command::Lock(call)).await?;
+        let mut reply = self.execute(call, request).await?;
         self.policy.observe(operation, request);
-        let reply = match &*rows.concat() {
-            "unsupported" => Err(BackendError::permanent(
-                "this operation needs version 2 of the lockwright schema (upgrade it as the schema's owner)",
-            )),
-            reply => codec::decode_reply(reply, request.lease),
-        }?;
+        if reply == Reply::Deadlock {
+            let key = self.keys.qualify(&request.lock);
+            let call = LockCall::exclusive_reentry(operation, key, request);
+            reply = self.execute(call, request).await?;
+        }
         if self.is_own_ticket(&request.ticket) {
             self.maintenance.on_reply(operation, &request.ticket, reply);
         }

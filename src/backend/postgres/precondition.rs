@@ -1,33 +1,89 @@
-//! The operations that have a precondition which the schema's functions do not check.
+//! The rules that the schema's functions lack: preconditions, `Assign` and exclusive re-entry.
 //!
-//! The client sends the check and the operation in one message, which the server runs as one
+//! The client sends the rule and the operation in one message, which the server runs as one
 //! transaction. It therefore never waits for the client, and needs no new function, which a role
 //! without DDL rights could not install.
 
 use super::keys::escape;
 use crate::protocol::{ALL_PERMITS, HANDOFF_LEASE, Operation, Request};
 
-/// Returns the statements for `operation`, if it has a precondition. The last row is the reply.
+/// Returns the statements for `operation`, if the schema lacks it. The last row is the reply.
 pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<String> {
-    let Request { permits, limit, .. } = request;
-    let (stored_operation, refusal) = match operation {
-        Operation::Detach => (Operation::Keep, reentered(key, request)),
-        Operation::Resize => (Operation::Resize, other_limit(key, *limit)),
+    let unless = |refusal: String, operation| {
+        let call = call(operation, key, request);
+        format!("SELECT coalesce(({refusal}), {call})")
+    };
+    let body = match operation {
+        Operation::Detach => unless(reentered(key, request), Operation::Keep),
+        Operation::Resize => unless(other_limit(key, request.limit), Operation::Resize),
+        Operation::Assign => assign(key, request),
         _ => return None,
     };
-    // The check has a statement after the mutex, so that its snapshot includes every earlier grant.
-    Some(format!(
+    Some(serialized(key, &body))
+}
+
+/// Returns the statements that repeat an acquisition which the schema refused as a deadlock.
+///
+/// The schema admits an owner only if it has all the holds. If the owner has an exclusive one,
+/// these statements add the hold, and the operation confirms it as it would for a retry.
+pub fn exclusive_reentry(operation: Operation, key: &str, request: &Request) -> String {
+    let Request { permits, limit, .. } = request;
+    let body = format!(
+        "DELETE FROM lockwright.ticket WHERE lock = {key} AND ticket = {ticket} AND token IS NULL;
+        INSERT INTO lockwright.ticket (lock, ticket, permits, total, owner, lease, token, ends)
+        SELECT lock, {ticket}, {permits}, {limit}, owner, {lease}, token, clock_timestamp() + {lease}
+        FROM lockwright.ticket
+        WHERE lock = {key} AND owner = {owner} AND permits = {ALL_PERMITS}
+            AND token IS NOT NULL AND ends > clock_timestamp()
+            AND NOT EXISTS (SELECT FROM lockwright.ticket
+                WHERE lock = {key} AND ticket = {ticket} AND ends > '-infinity')
+        ORDER BY token DESC LIMIT 1;
+        SELECT {call}",
+        call = call(operation, key, request),
+        key = literal(key),
+        ticket = literal(&request.ticket),
+        owner = literal(request.owner_or_ticket()),
+        lease = format_args!("{} * interval '1 ms'", request.lease.as_millis()),
+    );
+    serialized(key, &body)
+}
+
+/// Takes the mutex in a statement of its own, so that the snapshots of `body` include every
+/// earlier grant.
+fn serialized(key: &str, body: &str) -> String {
+    format!(
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-        SELECT lockwright.serialize_v2({key});
-        SELECT coalesce(({refusal}),
-            lockwright.lock_v2('{name}', {key}, {ticket}, {permits}, {limit}, {lease}, {owner}, {handoff}))",
-        name = stored_operation.wire_name(),
+        SELECT lockwright.serialize_v2({});
+        {body}",
+        literal(key),
+    )
+}
+
+/// Returns the expression that executes one of the schema's own operations.
+fn call(operation: Operation, key: &str, request: &Request) -> String {
+    let Request { permits, limit, .. } = request;
+    format!(
+        "lockwright.lock_v2('{name}', {key}, {ticket}, {permits}, {limit}, {lease}, {owner}, {handoff})",
+        name = operation.wire_name(),
         key = literal(key),
         ticket = literal(&request.ticket),
         lease = request.lease.as_millis(),
         owner = literal(request.owner_or_ticket()),
         handoff = HANDOFF_LEASE.as_millis(),
-    ))
+    )
+}
+
+/// Changes the owner of a live hold, and renews it.
+fn assign(key: &str, request: &Request) -> String {
+    format!(
+        "UPDATE lockwright.ticket SET owner = {owner}
+        WHERE lock = {key} AND ticket = {ticket} AND token IS NOT NULL AND ends > clock_timestamp();
+        SELECT {renew}",
+        renew = call(Operation::Renew, key, request),
+        key = literal(key),
+        ticket = literal(&request.ticket),
+        owner = literal(request.owner_or_ticket()),
+    )
 }
 
 /// Selects `busy` if the hold conflicts with another live one that is not kept.

@@ -75,6 +75,7 @@ const CAPABILITIES: Capabilities = Capabilities {
         Feature::FencedValues,
         Feature::KeptHolds,
         Feature::RemoteReentry,
+        Feature::Assign,
         Feature::PerLockLeases,
         Feature::Transfer,
         Feature::Resize,

@@ -23,7 +23,7 @@ pub struct LockCall {
     operation: Operation,
     /// The arguments of `lockwright.lock_v2`.
     params: Vec<String>,
-    /// Replaces that function on version 2, for an operation with a precondition.
+    /// Replaces that function on version 2, for a rule that it lacks.
     statements: Option<String>,
 }
 
@@ -44,6 +44,14 @@ impl LockCall {
             operation,
             params,
             statements,
+        }
+    }
+
+    /// Repeats an acquisition with the rule of [`precondition::exclusive_reentry`].
+    pub fn exclusive_reentry(operation: Operation, key: String, request: &Request) -> Self {
+        Self {
+            statements: Some(precondition::exclusive_reentry(operation, &key, request)),
+            ..Self::new(operation, key, request)
         }
     }
 }

@@ -35,7 +35,7 @@ impl LockCommand {
     fn extends_hold(self) -> bool {
         matches!(
             self,
-            Self::Apply(Operation::Renew | Operation::Keep | Operation::Detach)
+            Self::Apply(Operation::Renew | Operation::Assign | Operation::Keep | Operation::Detach)
         )
     }
 }

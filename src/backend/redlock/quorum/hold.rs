@@ -4,9 +4,9 @@ use super::acquire::vote_lease;
 use super::voting::{Members, Responses};
 use crate::protocol::{Operation, Reply, Request, Result, TokenHint};
 
-/// Renews a hold, and extends it to the members that have missed or lost it.
-pub async fn renew(members: &Members, request: &Request) -> Result<Reply> {
-    let mut responses = members.broadcast(Operation::Renew, request).await;
+/// Renews or assigns a hold, and extends it to the members that have missed or lost it.
+pub async fn renew(members: &Members, operation: Operation, request: &Request) -> Result<Reply> {
+    let mut responses = members.broadcast(operation, request).await;
     let grant = responses.grants().next();
     // A hold that a majority does not have was revoked, and must not be restored.
     if let Some(grant) = grant

@@ -37,6 +37,7 @@ const CAPABILITIES: Capabilities = Capabilities {
         Feature::Semaphores,
         Feature::KeptHolds,
         Feature::RemoteReentry,
+        Feature::Assign,
         Feature::ContentionEvents,
     ],
     renewal_batch_size: 1,
@@ -77,8 +78,7 @@ impl Backend for Quorum {
             Operation::Acquire | Operation::TryAcquire | Operation::Reenter => {
                 acquire::acquire(members, operation, request).await
             }
-            Operation::Renew => hold::renew(members, request).await,
-            Operation::Assign => Err(CAPABILITIES.unsupported(Feature::Assign)),
+            Operation::Renew | Operation::Assign => hold::renew(members, operation, request).await,
             Operation::Detach | Operation::Transfer => {
                 Err(CAPABILITIES.unsupported(Feature::Transfer))
             }
