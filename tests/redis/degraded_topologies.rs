@@ -1,6 +1,6 @@
 //! Clusters and Sentinel groups that are only partly healthy.
 
-use lockwright::{Client, ConnectError};
+use lockwright::{Client, ConnectError, LockError};
 use tokio::time::timeout;
 
 use crate::support::cluster::Cluster;
@@ -18,6 +18,28 @@ async fn connects_while_one_shard_is_down() -> Result {
         // `b` hashes to the first node.
         client.lock("b").await?.unlock().await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn lock_on_an_unreachable_migration_target_is_not_reported_as_free() -> Result {
+    let mut cluster = Cluster::start(1, 1).await;
+    let client = Client::connect(cluster.url()).await?;
+    let _guard = client.lock("a").await?;
+    cluster.open_slot(cluster.ok(0, "CLUSTER KEYSLOT a").int() as usize, 0, 1);
+    let port = cluster.nodes[1].port();
+    cluster.ok(
+        0,
+        &format!("MIGRATE 127.0.0.1 {port} lockwright:{{a}} 0 5000"),
+    );
+    cluster.nodes[1].kill();
+
+    let answer = client.lock("a").is_locked().await;
+    assert!(
+        matches!(answer, Err(LockError::Unavailable(_))),
+        "{answer:?}"
+    );
     Ok(())
 }
 

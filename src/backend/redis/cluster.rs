@@ -122,9 +122,13 @@ impl Cluster {
         };
         // ASKING applies to the next command, so the connection cannot be shared.
         let target = Connection::auxiliary(self.config.with_address(address));
-        // The ACL need not allow ASKING. The caller then waits for the migration to finish.
-        target.send(&["ASKING"]).await.map_err(|_| redirect)?;
-        target.eval(call).await
+        match target.send(&["ASKING"]).await {
+            Ok(_) => target.eval(call).await,
+            // The ACL need not allow ASKING. The caller then waits for the migration to finish.
+            Err(BackendError::Permanent(_)) => Err(redirect),
+            // Not the redirect, which would make `inspect` report a held lock as free.
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the matching hashes of all primaries.
