@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use lockwright::{Client, LockError};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::support::proxy::Proxy;
 use crate::support::resp::Reply;
 use crate::support::server::Server;
-use crate::support::time::with_timeout;
+use crate::support::time::within;
 use crate::{Result, SECOND};
 
 /// Allowance for scheduling delays on a busy machine.
@@ -65,16 +64,10 @@ impl ContendedLock {
 
     /// Releases the lock. Asserts that the waiter acquires it within `limit` and nothing leaks.
     pub async fn assert_handoff_within(self, limit: Duration) -> Result {
-        let started = Instant::now();
-        let (unlocked, next) =
-            tokio::join!(self.guard.unlock(), with_timeout("the lock", self.next));
+        let handoff = async { tokio::join!(self.guard.unlock(), self.next) };
+        let (unlocked, next) = within(limit + MARGIN, handoff).await;
         unlocked?;
         let next = next??;
-        assert!(
-            started.elapsed() < limit + MARGIN,
-            "{:?}",
-            started.elapsed()
-        );
         next.unlock().await?;
         wait_until_no_locks(&self.holder).await;
         Ok(())

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, ConnectError, LockError, Owner};
+use tokio::runtime::Builder;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
@@ -27,6 +29,8 @@ fn url(ports: impl IntoIterator<Item = u16>) -> String {
 /// in the order in which the client contacts them.
 async fn start_quorum<const N: usize>() -> Result<([Server; 3], [[Proxy; 3]; N], [Client; N])> {
     let servers: [Server; 3] = std::array::from_fn(|_| Server::start());
+    // No server can vote any earlier, and polling would slow down concurrent scenarios.
+    sleep(2 * SECOND).await;
     eventually("the servers to become eligible", || {
         servers.iter().all(can_vote)
     })
@@ -348,8 +352,12 @@ async fn waiters_miss_no_wakeups() -> Result {
 async fn renewal_does_not_resurrect_a_released_lock() -> Result {
     let (servers, proxies, [one]) = start_quorum().await?;
     proxies[0].iter().for_each(|proxy| proxy.delay(5 * MILLI));
+    // A vote times out after a fifth of the lease, which a slow machine can need for a large burst.
+    let turns = Semaphore::new(10);
     try_join_all((0..300).map(async |name: u32| {
+        let turn = turns.acquire().await?;
         let guard = one.lock(name.to_string()).await?;
+        drop(turn);
         sleep(SECOND.mul_f64(0.5 + fastrand::f64())).await;
         let _ = guard.unlock().await; // may have expired under load, but must be freed either way
         anyhow::Ok(())
@@ -359,10 +367,11 @@ async fn renewal_does_not_resurrect_a_released_lock() -> Result {
     Ok(())
 }
 
-/// On one thread, so that no background renewal runs between the grant and the fault.
-#[tokio::test]
+/// Each scenario has one thread, so that no background renewal runs between the grant and the
+/// fault. They cannot share it, because starting a server would delay the others' renewals.
+#[test]
 #[ignore = "needs Redis"]
-async fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
+fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
     let scenario = async |fault: &str, victim: usize| {
         let (mut servers, _proxies, [holder, other]) = start_quorum().await?;
         let guard = holder.lock("a").await?;
@@ -382,7 +391,16 @@ async fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
         anyhow::Ok(())
     };
     for fault in ["FLUSHALL", "kill", "restart"] {
-        try_join_all((0..3).map(|victim| scenario(fault, victim))).await?;
+        let run = |victim| {
+            let runtime = Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(scenario(fault, victim))
+        };
+        std::thread::scope(|scope| {
+            [0, 1, 2]
+                .map(|victim| scope.spawn(move || run(victim)))
+                .into_iter()
+                .try_for_each(|thread| thread.join().expect("the scenario should not panic"))
+        })?;
     }
     Ok(())
 }

@@ -10,9 +10,8 @@ use tokio::time::sleep;
 
 use crate::clients::wait_until_no_locks;
 use crate::harness::{command, connect};
-use crate::support::progress::try_join_steadily;
+use crate::support::progress::{count_reaches, try_join_steadily};
 use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +52,8 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
         }));
         if number % 1000 == 999 {
             let mut length = || admin.ok(&["LLEN", "lockwright:{a}:queue"]).int();
-            eventually("the queue", || length() == number + 1).await;
+            count_reaches("the queue", number + 1, async || length()).await;
+            assert_eq!(length(), number + 1);
         }
     }
     // Each recheck in a batch reads the head of the queue.

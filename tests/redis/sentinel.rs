@@ -12,7 +12,7 @@ use crate::harness::FAILOVER_MARGIN;
 use crate::support::resp::Reply;
 use crate::support::sentinel::{Group, Sentinel};
 use crate::support::server::{Server, free_port};
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{eventually, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// One critical section. Ordered by start time.
@@ -115,13 +115,13 @@ async fn locks_survive_failover() -> Result {
             )
             .await?;
         }
-        timeout(2 * SECOND + FAILOVER_MARGIN, async {
+        within(2 * SECOND + FAILOVER_MARGIN, async {
             unreplicated.lost().await;
             guard.unlock().await?;
             next.await??.unlock().await?;
             anyhow::Ok(())
         })
-        .await??;
+        .await?;
     }
     stop.store(true, SeqCst);
     for task in try_join_all(tasks).await? {

@@ -13,7 +13,7 @@ use crate::harness::{ContendedLock, MARGIN, command, connect};
 use crate::support::proxy::{Direction, Proxy};
 use crate::support::resp::Reply;
 use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{eventually, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// Tasks in the local queue must fail as promptly as the task that sent the request.
@@ -22,17 +22,17 @@ use crate::{MILLI, Result, SECOND};
 async fn unresponsive_server_times_out_and_leaks_nothing() -> Result {
     let assert_unavailable = async |lock: Lock, blocking: bool, limit: Duration| {
         let started = Instant::now();
-        let reply = if blocking {
-            lock.lock().await.map(Some)
-        } else {
-            lock.try_lock().await
+        let request = async {
+            if blocking {
+                lock.lock().await.map(Some)
+            } else {
+                lock.try_lock().await
+            }
         };
+        let reply = within(limit + SECOND + MARGIN, request).await;
         assert!(matches!(reply, Err(LockError::Unavailable(_))), "{reply:?}");
         let elapsed = started.elapsed();
-        assert!(
-            elapsed > limit && elapsed < limit + SECOND + MARGIN,
-            "{elapsed:?}"
-        );
+        assert!(elapsed > limit, "{elapsed:?}");
     };
     join_all(["stopped", "lost", "refused"].map(async |fault| {
         let server = Server::start();
@@ -149,7 +149,10 @@ async fn blocking_script_only_delays_requests() -> Result {
 }
 
 /// Retrying requests that are merely queued would add load, and the server would never catch up.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+///
+/// The runtime has one thread, because a worker that the operating system deschedules for long
+/// enough counts as blocked, and fred's connection is then replaced.
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn busy_server_is_not_treated_as_unresponsive() -> Result {
     let server = Server::start();

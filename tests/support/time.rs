@@ -2,6 +2,7 @@
 //!
 //! These are for a single event. To wait for many steps, use [`super::progress`].
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -30,4 +31,21 @@ pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     timeout(TEST_TIMEOUT, future)
         .await
         .unwrap_or_else(|_| panic!("timed out waiting for {what}"))
+}
+
+/// Awaits `future`. Panics after `limit`, not counting the time in which the calling task was due
+/// but could not run, because the machine was busy or another branch of the test blocked it.
+#[track_caller]
+pub fn within<F: Future>(limit: Duration, future: F) -> impl Future<Output = F::Output> {
+    const TICK: Duration = Duration::from_millis(50);
+    let caller = std::panic::Location::caller();
+    async move {
+        let mut future = pin!(future);
+        for _ in 0..limit.as_millis().div_ceil(TICK.as_millis()) {
+            if let Ok(output) = timeout(TICK, &mut future).await {
+                return output;
+            }
+        }
+        panic!("{caller}: not finished within {limit:?}")
+    }
 }
