@@ -1,7 +1,18 @@
-//! Pins the API of the released commit a99aae2: signatures, trait implementations, error variants,
-//! JSON keys and behaviour, but not message wording. A change that needs an edit here is breaking.
+//! Pins the released API: signatures, trait implementations, error variants, JSON keys and
+//! behaviour, but not message wording. A change that needs an edit here is breaking.
+//!
+//! The module `e20b9cf` covers what that release added. The others cover a99aae2.
+
+/// Checks at compile time that each type satisfies the bounds.
+macro_rules! implements {
+    ([$($ty:ty),+]: $($bound:tt)+) => {{
+        fn check<T: $($bound)+>() {}
+        $(check::<$ty>();)+
+    }};
+}
 
 mod client;
+mod e20b9cf;
 mod primitives;
 mod signatures;
 #[path = "../support/mod.rs"]
@@ -88,6 +99,7 @@ fn check_released_api(url: String) -> TestResult {
         step(primitives::readers(&target, &a, &b)).await?;
         step(primitives::owners(&target, &a, &b)).await?;
         step(primitives::fenced(&target, &a, &b)).await?;
+        e20b9cf::check(&target, &a, &b).await?;
         step(client::inspection(&target, &a, &b)).await?;
         step(client::hidden(&target, &a, &b)).await?;
         step(client::closing(&target, &a, &b)).await
@@ -128,6 +140,14 @@ fn redisson() -> TestResult {
 #[ignore = "needs PostgreSQL"]
 fn postgres() -> TestResult {
     let server = support::service::Service::postgres();
+    check_released_api(server.url())
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+#[ignore = "needs MariaDB"]
+fn mysql() -> TestResult {
+    let server = support::service::Service::mysql();
     check_released_api(server.url())
 }
 

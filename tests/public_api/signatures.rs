@@ -14,13 +14,6 @@ use lockwright::{
 
 use crate::Boxed;
 
-macro_rules! implements {
-    ([$($ty:ty),+]: $($bound:tt)+) => {{
-        fn check<T: $($bound)+>() {}
-        $(check::<$ty>();)+
-    }};
-}
-
 fn _traits_and_signatures() {
     struct Bare;
     implements!([Client, Connect, Lock, RwLock, Guard, Cached<Bare>, Fenced]: Send + Sync + Unpin + 'static);
