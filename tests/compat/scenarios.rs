@@ -1,4 +1,5 @@
-// Included by `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
+// What every release supports. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// `second_build`.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
@@ -7,6 +8,7 @@ use anyhow::Result;
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
+use crate::support::progress::while_rising;
 use crate::support::time::with_timeout;
 
 struct Clients {
@@ -36,7 +38,7 @@ pub async fn run(url: &str, namespace: &str) -> Result<()> {
     if !url.starts_with("zookeeper") {
         clients.kept_hold_excludes().await?;
     }
-    if url.starts_with("redis") || url.starts_with("postgres") {
+    if !url.starts_with("etcd") && !url.starts_with("zookeeper") {
         clients.owner_reenters().await?;
     }
 
@@ -117,7 +119,8 @@ impl Clients {
             }
             anyhow::Ok(())
         };
-        try_join_all((0..6).map(alternate)).await?;
+        let workload = try_join_all((0..6).map(alternate));
+        while_rising(|| last_token.load(SeqCst), workload).await?;
         Ok(())
     }
 
