@@ -53,25 +53,17 @@ impl App {
     }
 
     fn account_lock(&self, account: &str) -> Lock {
-        self.client.lock(format!("account:{account}"))
+        self.client
+            .lock(format!("account:{account}"))
+            .timeout(ACQUIRE_TIMEOUT)
     }
 
     /// Works whether or not the caller already holds the account's lock.
     async fn balance(&self, account: &str) -> ApiResult<u64> {
-        locked(self.account_lock(account), |held| async move {
-            Ok(self.load(held.name()).await?.unwrap_or(0))
-        })
-        .await
+        let lock = self.account_lock(account);
+        lock.call(|held| async move { Ok(self.load(held.name()).await?.unwrap_or(0)) })
+            .await
     }
-}
-
-/// Runs `work` under `lock`, and merges the errors of both.
-async fn locked<T, Fut>(lock: Lock, work: impl FnOnce(Held) -> Fut) -> ApiResult<T>
-where
-    Fut: Future<Output = ApiResult<T>>,
-{
-    let outcome = lock.try_with_for(ACQUIRE_TIMEOUT, work).await;
-    outcome.map_err(LockError::from)?.ok_or(ApiError::Busy)?
 }
 
 async fn get_balance(State(app): State<App>, Path(account): Path<String>) -> ApiResult<Json<u64>> {
@@ -83,7 +75,8 @@ async fn deposit(
     Path(account): Path<String>,
     Json(amount): Json<u32>,
 ) -> ApiResult<Json<u64>> {
-    locked(app.account_lock(&account), |held| async move {
+    let lock = app.account_lock(&account);
+    lock.call(|held| async move {
         let balance = app.balance(&account).await?; // re-enters the lock
         app.store(&held, balance + u64::from(amount)).await
     })
@@ -92,7 +85,8 @@ async fn deposit(
 
 /// Assigns consecutive invoice numbers in order of arrival, across all instances.
 async fn create_invoice(State(app): State<App>) -> ApiResult<Json<u64>> {
-    locked(app.client.fair_lock("invoices"), |held| async move {
+    let lock = app.client.fair_lock("invoices").timeout(ACQUIRE_TIMEOUT);
+    lock.call(|held| async move {
         let last = app.load(held.name()).await?.unwrap_or(0);
         app.store(&held, last + 1).await
     })
@@ -113,10 +107,9 @@ async fn set_price(
     Path(item): Path<String>,
     Json(price): Json<u64>,
 ) -> ApiResult<Json<u64>> {
-    locked(app.prices.write(&item), |held| async move {
-        app.store(&held, price).await
-    })
-    .await
+    let lock = app.prices.write(&item).timeout(ACQUIRE_TIMEOUT);
+    lock.call(|held| async move { app.store(&held, price).await })
+        .await
 }
 
 async fn health(State(app): State<App>) -> ApiResult<String> {
@@ -143,7 +136,8 @@ impl IntoResponse for ApiError {
         eprintln!("request failed: {self}");
         let status = match self {
             Self::NotFound => StatusCode::NOT_FOUND,
-            Self::Busy | Self::Lock(LockError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Lock(error) if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
             Self::CorruptValue | Self::Lock(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         status.into_response()

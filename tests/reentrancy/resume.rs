@@ -32,11 +32,14 @@ async fn cancelled_resume_leaves_all_names_or_none() -> Result {
 
 #[tokio::test(start_paused = true)]
 async fn resumed_multi_lock_raises_all_its_names() -> Result {
-    let [one, other] = clients().await;
-    let handle = one.lock_all(["a", "b"]).await?.detach(HOUR).await?;
-    let nest = |_| one.lock_all(["a", "c"]).with(async |held| held.token());
-    let token = one.resume(&handle).await?.with(nest).await??;
-    assert!(other.lock("b").await?.token() > token);
+    let [client] = clients().await;
+    let handle = client.lock_all(["a", "b"]).await?.detach(HOUR).await?;
+    let nest = async |_| {
+        let raised = client.lock_all(["a", "c"]).await?.token();
+        assert_eq!(client.lock("b").await?.token(), raised);
+        anyhow::Ok(())
+    };
+    client.resume(&handle).await?.with(nest).await??;
     Ok(())
 }
 
