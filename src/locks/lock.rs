@@ -321,6 +321,12 @@ impl Lock {
                 let name = parts[0].view().name();
                 self.entries.retain(|entry| *entry.name == *name);
             }
+            // A re-entered name can be raised later, and all others must then rise with it.
+            if parts.len() > 1 && parts.iter().any(|part| part.view().holding().is_some()) {
+                for (part, entry) in parts.iter_mut().zip(&self.entries) {
+                    entry.make_reentrant(part, token);
+                }
+            }
             self.start_deadline(&mut parts, token);
             Ok(on_acquired(Guard::new(parts, self.entries, token)))
         }

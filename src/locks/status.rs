@@ -109,8 +109,17 @@ impl<'a> Status<'a> {
         session
             .capabilities()
             .require(Feature::TransactionFencing)?;
-        let tickets: Vec<_> = self.views().iter().map(HoldView::pin_ticket).collect();
-        let ids: Vec<_> = tickets.iter().map(|it| &*it.request.ticket).collect();
+        let ticket_of = |view: &HoldView| {
+            let ticket = view.pin_ticket();
+            // A holding's ticket outlives a guard that has expired, so name one that holds nothing.
+            if view.holding().is_some() && !view.is_held() {
+                format!("{}:0", session.config.client_id).into()
+            } else {
+                ticket.request.ticket.clone()
+            }
+        };
+        let tickets: Vec<Arc<str>> = self.views().iter().map(ticket_of).collect();
+        let ids: Vec<_> = tickets.iter().map(|ticket| &**ticket).collect();
         Ok(session.backend.fence_sql(&ids)?)
     }
 }

@@ -88,3 +88,15 @@ pub async fn reentered_lock_is_not_detached(backend: &Backend) -> Result {
     }
     wait_until_no_locks(&one).await
 }
+
+pub async fn resumed_lock_belongs_to_its_owner(backend: &Backend) -> Result {
+    let [one, other] = backend.clients().await;
+    let (handle, owner) = (one.lock("a").await?.detach(HOUR).await?, Owner::new());
+    let guard = owner.scope(one.resume(&handle)).await?;
+    for client in [&one, &other] {
+        let inner = owner.scope(client.lock("a").try_lock()).await?;
+        assert!(inner.is_some());
+    }
+    guard.unlock().await?;
+    wait_until_no_locks(&one).await
+}

@@ -51,6 +51,7 @@ macro_rules! all_cases {
             ],
             reentrancy: [
                 owner_reenters_within_one_client,
+                owner_below_a_caller_reenters_from_another_client,
                 waiter_follows_its_owner_in_another_client,
                 owners_do_not_crowd_out_other_tasks,
                 nested_lock_all_keeps_outer_tokens_valid,
@@ -118,6 +119,7 @@ macro_rules! all_cases {
             detach: [
                 handle_resumes_once_without_a_gap,
                 reentered_lock_is_not_detached,
+                resumed_lock_belongs_to_its_owner,
                 handle_outlives_its_client_until_it_expires,
             ],
             permits: [
@@ -175,6 +177,7 @@ backend!(#[ignore = "needs etcd"] etcd, Setup::Shared(Service::etcd), unsupporte
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
     detach::reentered_lock_is_not_detached,
+    detach::resumed_lock_belongs_to_its_owner,
     fenced::deleted_value_still_rejects_stale_tokens,
     keep_for::read_can_be_kept_while_a_writer_waits,
     keyed_cache::idle_cache_gives_way_to_an_upgrade,
@@ -196,6 +199,7 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
     detach::reentered_lock_is_not_detached,
+    detach::resumed_lock_belongs_to_its_owner,
     election::campaign_spares_an_unrelated_value,
     election::observers_follow_the_leader,
     fenced::deleted_value_still_rejects_stale_tokens,
@@ -223,6 +227,7 @@ backend!(#[ignore = "needs ZooKeeper"] zookeeper, Setup::Shared(Service::zookeep
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
     detach::reentered_lock_is_not_detached,
+    detach::resumed_lock_belongs_to_its_owner,
     fenced::deleted_value_still_rejects_stale_tokens,
     keep_for::keeping_a_read_does_not_affect_other_readers,
     keep_for::kept_lock_is_held_until_it_expires,
@@ -261,6 +266,7 @@ async fn redlock() -> crate::Result {
     crate::scoped::siblings_exclude_each_other(&fresh()).await?;
     crate::scoped::reads_nest_while_a_writer_waits(&fresh()).await?;
     crate::reentrancy::owner_reenters_within_one_client(&fresh()).await?;
+    crate::reentrancy::owner_below_a_caller_reenters_from_another_client(&fresh()).await?;
     crate::reentrancy::nested_lock_all_keeps_outer_tokens_valid(&fresh()).await?;
     crate::reentrancy::downgrade_admits_readers_but_no_writer(&fresh()).await?;
     crate::identity::distinct_names_are_distinct_locks(&fresh()).await?;

@@ -198,3 +198,30 @@ pub async fn downgrade_admits_readers_but_no_writer(backend: &Backend) -> Result
     assert!(!revoked.is_held());
     Ok(())
 }
+
+/// Returns whether the lock's owner can be stored after the lock has been acquired.
+fn can_assign_owner(backend: &Backend) -> bool {
+    let url = backend.url();
+    !["redisson", "etcd", "zookeeper"]
+        .iter()
+        .any(|scheme| url.starts_with(scheme))
+}
+
+pub async fn owner_below_a_caller_reenters_from_another_client(backend: &Backend) -> Result {
+    let [one, other] = backend.clients().await;
+    let (lock, owner) = (one.lock("a"), Owner::new());
+    let work = async |_| {
+        let guard = owner.scope(lock.lock()).await?;
+        owner.scope(lock.lock()).await?.unlock().await?;
+        let remote = owner.scope(other.lock("a").try_lock()).await?;
+        assert_eq!(remote.is_some(), can_assign_owner(backend));
+        guard.unlock().await?;
+        let sibling = lock.try_lock().await?;
+        assert_eq!(sibling.is_none(), remote.is_some(), "the owner still holds");
+        drop((sibling, remote));
+        with_timeout(lock.lock()).await?.unlock().await?;
+        anyhow::Ok(())
+    };
+    lock.call(work).await?;
+    wait_until_no_locks(&one).await
+}

@@ -128,3 +128,17 @@ async fn caller_holds_only_what_it_can_rely_on() -> Result {
     assert_eq!(seen, ([true, true], [false, false]));
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn partly_reentered_multi_lock_rises_as_a_whole() -> Result {
+    let ([client], owner) = (clients().await, Owner::new());
+    let work = async |_| {
+        let both = client.lock_all(["a", "b"]).await?;
+        let raised = owner.scope(client.lock_all(["a", "c"])).await?.token();
+        assert_eq!(both.token(), raised);
+        let other_name = both.with(|_| client.lock("b").with(async |held| held.token()));
+        assert_eq!(other_name.await??, raised);
+        anyhow::Ok(())
+    };
+    owner.scope(client.lock("a")).await?.with(work).await?
+}

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
-use lockwright::{Client, Owner};
+use lockwright::{CallPath, Client, Owner};
 use tokio::time::{sleep, timeout};
 
 use crate::{HOUR, MILLI, Result, SECOND, clients, logs, poll_once};
@@ -55,6 +55,40 @@ async fn waiting_owners_take_turns_below_a_caller() -> Result {
     };
     let all = lock.call(|_| try_join_all((0..100).map(turn)));
     assert_eq!(timeout(HOUR, all).await??.len(), 100);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_follows_its_owner_past_the_queue() -> Result {
+    let [client] = clients().await;
+    let (lock, owner) = (client.lock("a"), Owner::new());
+    let work = async |_| {
+        let sibling = lock.lock().await?;
+        let path = owner.scope(async { CallPath::current() }).await;
+        let [first, second] = [(); 2].map(|()| tokio::spawn(path.clone().scope(lock.lock())));
+        sleep(MILLI).await;
+        drop(sibling);
+        let _first = first.await??;
+        drop(timeout(MILLI, second).await???);
+        anyhow::Ok(())
+    };
+    lock.call(work).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_is_kept_while_its_write_hold_is_replaced() -> Result {
+    for yields in 0..8 {
+        let [client] = clients().await;
+        let (rw, owner) = (client.rw_lock("a"), Owner::new());
+        let write = owner.scope(rw.write()).await?;
+        let read = owner.scope(rw.read()).await?;
+        drop(write);
+        for _ in 0..yields {
+            tokio::task::yield_now().await;
+        }
+        read.keep_for(HOUR).await?;
+        assert!(rw.write().try_lock_for(SECOND).await?.is_none());
+    }
     Ok(())
 }
 

@@ -8,10 +8,11 @@ mod owner;
 mod strategy;
 pub mod table;
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 pub use strategy::{Acquire, LockOptions};
 
@@ -163,6 +164,7 @@ impl Acquire<'_> {
         found: Found,
         deadline: Instant,
     ) -> Result<Reentry, LockError> {
+        let outage_limit = entry.session().config.unavailable_after;
         let caller_ended = async {
             match &found.caller {
                 Some(caller) => caller.lost().await,
@@ -173,10 +175,21 @@ impl Acquire<'_> {
             if Instant::now() < deadline {
                 sleep_until(deadline).await;
             }
-            found.holding.settled().await;
+            let _ = timeout(outage_limit, found.holding.settled()).await;
+        };
+        // Once another future of the owner has entered, this one need not wait for its turn.
+        let poll_again_when_owner_enters = async {
+            let Some(owner) = &self.owner else {
+                return pending::<Infallible>().await;
+            };
+            let slot = entry.owners().slot(owner);
+            loop {
+                slot.acquired.notified().await;
+            }
         };
         let entered = tokio::select! {
             biased;
+            never = poll_again_when_owner_enters => match never {},
             result = found.holding.enter(self.entrant(&found)) => match result {
                 Ok(entered) => entered,
                 Err(rejection) => return Ok(Reentry::Rejected(rejection)),
@@ -189,7 +202,10 @@ impl Acquire<'_> {
         let part = self.reentered(entry, found, entered);
         if needs_loan {
             part.make_provisional(part.view().lease());
-            holding.lend(guard).await?;
+            let unanswered =
+                |_| LockError::Unavailable(format!("no reply within {outage_limit:?}"));
+            let lent = timeout(outage_limit, holding.lend(guard)).await;
+            lent.map_err(unanswered)??;
             part.confirm();
         }
         // A waiter's turn may come after the lock has been lost.

@@ -11,6 +11,7 @@
 //! | Which guards exclude each other | `record::levels` |
 //! | The order of waiting siblings | `record::gates` |
 //! | Which `with` encloses a caller | [`call_path`] |
+//! | Which holding an acquire enters, and the deadline that it inherits | [`acquire`](super::acquire) |
 //! | An owner's re-entry from another client into a caller's lock | `holding::loan` |
 //! | The switch between a write and a read hold | `holding::mode` |
 //! | `unlock`, `downgrade`, `keep_for` and `detach` of one name | [`part`] |

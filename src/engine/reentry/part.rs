@@ -198,7 +198,7 @@ impl GuardPart {
             holding.set_kept_copy(copy);
             return Ok(None);
         }
-        let hold = Hold::duplicate(session, &holding.pin_ticket(), self.view.kind).await?;
+        let hold = holding.duplicate(self.view.kind).await?;
         holding.set_kept_copy(hold.keep(Operation::Keep, duration).await?);
         Ok(Some(Claim::dedicated(hold)))
     }

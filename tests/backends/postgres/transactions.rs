@@ -214,3 +214,19 @@ async fn requests_use_indexes_after_a_small_table_was_analyzed() -> Result {
     assert_eq!(database.value::<i64>(scans).await?, before);
     Ok(())
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn reentry_past_its_deadline_cannot_fence() -> Result {
+    let database = Database::start().await?;
+    let lock = database.client().await?.lock("a");
+    let work = async |held: lockwright::Held| {
+        let overdue = lock.clone().max_hold(MILLI).await?;
+        overdue.lost().await;
+        let rejected = database.execute(&overdue.fence()?).await.unwrap_err();
+        assert!(format!("{rejected:?}").contains("LW001"), "{rejected:?}");
+        database.execute(&held.fence()?).await?;
+        anyhow::Ok(())
+    };
+    lock.call(work).await
+}

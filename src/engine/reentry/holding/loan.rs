@@ -144,7 +144,7 @@ impl Holding {
             Mode::Read => Kind::Read,
             Mode::Write => Kind::Write,
         };
-        let hold = Hold::duplicate(&self.session, &self.pin_ticket(), kind).await?;
+        let hold = self.duplicate(kind).await?;
         hold.assign(owner.encoded()).await?;
         Ok(hold)
     }

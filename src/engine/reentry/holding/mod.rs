@@ -25,7 +25,7 @@ use crate::engine::lease::hold::{Hold, KeptCopy};
 use crate::engine::local::claim::Claim;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
-use crate::error::LossReason;
+use crate::error::{LockError, LossReason};
 use crate::owner::Owner;
 use crate::protocol::{Feature, Kind};
 use crate::sync::MutexExt;
@@ -193,6 +193,17 @@ impl Holding {
             is_sole
         });
         remains.filter(|_| is_sole).map(|remains| remains.claim)
+    }
+
+    /// Acquires a second hold, even if the holding replaces its own in the meantime.
+    pub async fn duplicate(&self, kind: Kind) -> Result<Hold, LockError> {
+        loop {
+            let ticket = self.pin_ticket();
+            match Hold::duplicate(&self.session, &ticket, kind).await {
+                Err(LockError::Lost) if !Arc::ptr_eq(&ticket, &self.ticket()) => {}
+                result => return result,
+            }
+        }
     }
 
     pub fn kept_copy(&self) -> Option<KeptCopy> {

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use super::Holding;
-use crate::engine::lease::hold::Hold;
 use crate::engine::local::claim::Claim;
 use crate::engine::reentry::record::{GuardId, Record};
 use crate::error::LockError;
@@ -34,7 +33,7 @@ impl Holding {
         if !self.supports(Feature::RemoteReentry) || !self.inspect(Record::is_held_too_strongly) {
             return Ok(());
         }
-        let read = match Hold::duplicate(&self.session, &self.pin_ticket(), Kind::Read).await {
+        let read = match self.duplicate(Kind::Read).await {
             Ok(read) => Claim::dedicated(read),
             // The last reader has left in the meantime.
             Err(_) if self.inspect(Record::is_ended) => return Ok(()),
