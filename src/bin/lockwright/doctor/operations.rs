@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::{FutureExt, join_all};
+use futures_util::future::{FutureExt, join_all, select_all};
 use lockwright::cli_support::{self, Feature, supports};
 use lockwright::{Client, LockError, Owner};
 
@@ -101,12 +101,14 @@ async fn handoff(probe: Probe<'_>) -> Result {
 
 async fn leave_queue(probe: Probe<'_>) -> Result {
     let guard = probe.holder.fair_lock(&probe.name).await?;
+    // Only a waiter behind another one looks up its position.
+    let waiters = [(); 2].map(|()| Box::pin(probe.other.fair_lock(&probe.name).lock()));
     tokio::select! {
-        second = probe.other.fair_lock(&probe.name).lock() => {
+        (second, ..) = select_all(waiters) => {
             drop(second?);
             return Err(ProbeError::WrongResult("two clients acquired the same lock"));
         }
-        queued = probe.until(|lock| !lock.waiters.is_empty()) => queued?,
+        queued = probe.until(|lock| lock.waiters.len() == 2) => queued?,
     };
     probe.until(|lock| lock.waiters.is_empty()).await?;
     Ok(guard.unlock().await?)
