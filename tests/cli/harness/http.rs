@@ -1,10 +1,12 @@
 //! A minimal HTTP client for loopback ports that can send arbitrary `Host` headers.
 
+use std::time::Duration;
+
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::Result;
-use crate::support::time::with_timeout;
+use crate::support::time::{with_timeout, within};
 
 pub const JSON: &str = "Content-Type: application/json";
 
@@ -31,6 +33,10 @@ pub async fn request(port: u16, route: &str, headers: &str, body: &str) -> Resul
     let mut reader = BufReader::new(stream);
     let (mut status, mut length) = (0, 0);
     let mut line = String::new();
+    // Starting a browser or loading a page is a whole workload, and reports no progress.
+    if route.starts_with("POST /session") {
+        within(Duration::from_secs(300), reader.fill_buf()).await?;
+    }
     while with_timeout(route, reader.read_line(&mut line)).await? > "\r\n".len() {
         match line.split_once([' ', ':']) {
             Some(("HTTP/1.1", rest)) => status = rest[..3].parse()?,
