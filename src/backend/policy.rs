@@ -42,6 +42,8 @@ struct Observations {
     shorter_leases: BTreeMap<Duration, Instant>,
     /// The latest one.
     round_trip: Duration,
+    /// Until when the client's own response timeout applies, whatever the leases in use.
+    relaxed_until: Option<Instant>,
 }
 
 impl ConnectionPolicy {
@@ -81,6 +83,14 @@ impl ConnectionPolicy {
         self.observed.lock_unpoisoned().round_trip = round_trip;
     }
 
+    /// Suspends shortened timeouts for a while. The connection may have been abandoned in the middle
+    /// of a slow request, whose retry would otherwise time out in the same way.
+    #[allow(dead_code, reason = "only the SQL backends call it")]
+    pub fn observe_disconnect(&self) {
+        let until = Instant::now() + 2 * self.max_response_timeout();
+        self.observed.lock_unpoisoned().relaxed_until = Some(until);
+    }
+
     fn shortest_lease(&self) -> Duration {
         let mut observed = self.observed.lock_unpoisoned();
         while let Some(shortest) = observed.shorter_leases.first_entry() {
@@ -94,7 +104,13 @@ impl ConnectionPolicy {
 
     /// How long a connection with pending requests may go without any reply before it is replaced.
     pub fn response_timeout(&self) -> Duration {
-        let floor = self.observed.lock_unpoisoned().round_trip * MIN_ROUND_TRIPS;
+        let floor = {
+            let observed = self.observed.lock_unpoisoned();
+            if observed.relaxed_until > Some(Instant::now()) {
+                return self.max_response_timeout();
+            }
+            observed.round_trip * MIN_ROUND_TRIPS
+        };
         response_timeout_for(self.shortest_lease())
             .max(floor)
             .min(self.max_response_timeout())
@@ -199,6 +215,12 @@ mod tests {
         assert_eq!(policy.connect_timeout(), seconds(5));
         for (round_trip, timeout) in [(1, 3), (4, 5), (0, 1)] {
             policy.observe_round_trip(seconds(round_trip));
+            assert_eq!(policy.response_timeout(), seconds(timeout));
+        }
+        policy.observe_disconnect();
+        for timeout in [5, 1] {
+            tokio::time::advance(seconds(6)).await;
+            policy.observe(Operation::Renew, &request);
             assert_eq!(policy.response_timeout(), seconds(timeout));
         }
     }

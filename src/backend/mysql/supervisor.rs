@@ -115,6 +115,7 @@ impl Supervisor {
                     if started.elapsed() > self.config.policy.response_timeout() {
                         backoff.reset();
                     }
+                    self.config.policy.observe_disconnect();
                     self.jobs.fail_all_but_renewals(&self.last_error);
                 }
                 Err(error) => {

@@ -169,6 +169,7 @@ impl Supervisor {
             if connected_at.elapsed() > policy.response_timeout() {
                 backoff.reset();
             }
+            policy.observe_disconnect();
             sleep(backoff.next_delay()).await;
         }
     }
