@@ -38,13 +38,19 @@ pub struct Collecting {
 
 pub fn collect() -> Collecting {
     THREAD_LINES.with_borrow_mut(Vec::clear);
-    let _ = log::set_logger(&Collector);
+    let _ = log::set_logger(&Collector::Everything);
     let mut collecting = COLLECTING.lock().unwrap();
     *collecting += 1;
     log::set_max_level(log::LevelFilter::Trace);
     Collecting {
-        _subscriber: subscribe(Collector),
+        _subscriber: subscribe(Collector::Everything),
     }
+}
+
+/// Like [`collect`], but [`lines`] also gets the warnings of the library's background thread.
+pub fn collect_with_background_warnings() -> Collecting {
+    let _ = tracing::subscriber::set_global_default(Collector::Warnings);
+    collect()
 }
 
 impl Drop for Collecting {
@@ -68,7 +74,10 @@ pub fn thread_lines() -> Vec<String> {
     THREAD_LINES.with_borrow(Clone::clone)
 }
 
-struct Collector;
+enum Collector {
+    Everything,
+    Warnings,
+}
 
 impl log::Log for Collector {
     fn enabled(&self, _: &log::Metadata<'_>) -> bool {
@@ -88,8 +97,11 @@ impl log::Log for Collector {
 }
 
 impl tracing::Subscriber for Collector {
-    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
-        true
+    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
+        match self {
+            Self::Everything => true,
+            Self::Warnings => metadata.is_event() && *metadata.level() == tracing::Level::WARN,
+        }
     }
 
     /// Records a span as `<level> <name> <fields>`, followed by ` < <parent>` if it has one.

@@ -15,10 +15,10 @@ const PROVIDER: &str = "/usr/lib/galera/libgalera_smm.so";
 
 /// Returns whether connecting logs the warning, and `doctor`'s exit code.
 async fn check(url: &str) -> Result<(bool, Option<i32>)> {
-    let _collecting = logs::collect();
+    let _collecting = logs::collect_with_background_warnings();
     Client::connect(url).await?.close().await;
     let is_warning = |line: &String| line.starts_with("WARN") && line.contains("Galera");
-    let has_warned = logs::thread_lines().iter().any(is_warning);
+    let has_warned = logs::lines().iter().any(is_warning);
     let doctor = Command::new(env!("CARGO_BIN_EXE_lockwright"))
         .args(["doctor", "--url", url])
         .output()
