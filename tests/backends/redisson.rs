@@ -66,7 +66,7 @@ async fn shares_locks_with_java() -> Result {
     let (client, port) = (&fixture.client, fixture.server.port());
     let address = format!("redis://127.0.0.1:{port}");
     let mut java = Worker::java("Redisson", &[&address, &LEASE.as_millis().to_string()]);
-    java.wait_for("ready").await;
+    java.wait_for_jvm().await;
     async fn request(java: &mut Worker, command: &str) -> String {
         java.send(command);
         java.wait_for(&command[..3]).await // replies are tagged with the Java thread's name

@@ -102,20 +102,28 @@ impl Worker {
 
     /// Waits for the worker to report `event` and returns the payload. Skips earlier events.
     pub async fn wait_for(&mut self, event: &str) -> String {
-        let line = async {
-            loop {
-                let line = self
-                    .lines
-                    .recv()
-                    .await
-                    .unwrap_or_else(|| panic!("worker exited before reporting {event:?}"));
-                // The test harness may have printed a prefix on the same line.
-                if let Some((_, rest)) = line.split_once(&format!("@{event}")) {
-                    return rest.trim().to_owned();
-                }
+        with_timeout(event, self.next_report(event)).await
+    }
+
+    /// Waits for `ready` from a JVM, which may compile its program first.
+    pub async fn wait_for_jvm(&mut self) {
+        tokio::time::timeout(10 * super::time::TEST_TIMEOUT, self.next_report("ready"))
+            .await
+            .expect("the JVM must start");
+    }
+
+    async fn next_report(&mut self, event: &str) -> String {
+        loop {
+            let line = self
+                .lines
+                .recv()
+                .await
+                .unwrap_or_else(|| panic!("worker exited before reporting {event:?}"));
+            // The test harness may have printed a prefix on the same line.
+            if let Some((_, rest)) = line.split_once(&format!("@{event}")) {
+                return rest.trim().to_owned();
             }
-        };
-        with_timeout(event, line).await
+        }
     }
 
     pub fn signal(&self, name: &str) {

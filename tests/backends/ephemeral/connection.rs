@@ -7,9 +7,10 @@ use tokio::time::sleep;
 
 use crate::clients::wait_for_waiters;
 use crate::harness::LEASE;
+use crate::support::progress::count_reaches;
 use crate::support::proxy::{Direction, Proxy};
 use crate::support::service::Service;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// Runs the scenarios concurrently, since they mostly wait.
@@ -75,8 +76,8 @@ async fn backoff_is_capped(server: &Service) -> Result {
     let guard = client.lock("backoff").await?;
     proxy.refuse(true);
     proxy.disconnect();
-    // With a delay that kept doubling, these would take minutes.
-    eventually("15 attempts to reconnect", || proxy.connections() > 15).await;
+    // With a delay that kept doubling, these would soon be minutes apart.
+    count_reaches("15 attempts to reconnect", 16, async || proxy.connections()).await;
     proxy.heal();
     assert_eq!(client.inspect("backoff").await?.len(), 1);
     Ok(guard.unlock().await?)

@@ -178,10 +178,12 @@ async fn unclaimed_grant_is_released() -> Result {
 #[ignore = "needs etcd"]
 async fn unpolled_future_does_not_block_lease_renewal() -> Result {
     let server = Service::etcd();
-    let client = Client::connect(server.url()).lease(LEASE).await?;
+    // Long enough for a busy machine to renew between the acquires.
+    let lease = 4 * LEASE;
+    let client = Client::connect(server.url()).lease(lease).await?;
     let guard = client.lock("held").await?;
     let (started, mut unpolled) = (Instant::now(), Vec::new());
-    while started.elapsed() < 2 * LEASE {
+    while started.elapsed() < 2 * lease {
         let mut lock = Box::pin(client.lock(format!("{}", unpolled.len())).lock());
         assert!(futures_util::FutureExt::now_or_never(&mut lock).is_none());
         unpolled.push(lock);

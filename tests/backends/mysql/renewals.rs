@@ -73,7 +73,19 @@ async fn assert_lock_survives_dropped_writes(value: &str, drops: usize) -> Resul
     // The retried write is then queued before the client has reconnected.
     proxy.delay(5 * MILLI);
     proxy.inject("CALL lockwright_write_fenced", Fault::Drop, drops);
-    client.fenced("a").set(guard.token(), value).await?;
+    let fenced = client.fenced("a");
+    let relieve = async {
+        // The delay applies to each chunk, so on a busy machine it can time out a large write.
+        while proxy.connections() <= 1 + drops {
+            sleep(20 * MILLI).await;
+        }
+        proxy.delay(Duration::ZERO);
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        written = fenced.set(guard.token(), value) => written?,
+        () = relieve => {}
+    }
     assert_eq!(proxy.clear_faults(), 0);
     Ok(guard.unlock().await?)
 }

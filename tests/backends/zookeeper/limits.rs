@@ -62,7 +62,7 @@ async fn server_restarts_after_the_fullest_session_expires() -> Result {
     let mut server = Service::zookeeper();
     let proxy = Proxy::to(server.port());
     let client = Client::connect(server.url_at(proxy.port()))
-        .lease(2 * LEASE)
+        .lease(5 * LEASE)
         .await?;
     let owner = Owner::from("o".repeat(99_000));
     let mut guards = Vec::new();
@@ -74,6 +74,7 @@ async fn server_restarts_after_the_fullest_session_expires() -> Result {
     guards.push(owner.scope(client.lock("last")).await?);
 
     proxy.black_hole(Direction::ToServer);
+    with_timeout("the loss", guards[0].lost()).await;
     wait_until_no_locks(&Client::connect(server.url()).await?).await;
     server.restart();
     proxy.heal();

@@ -47,7 +47,7 @@ async fn shares_locks_with_curator() -> Result {
         "Curator",
         &[&address, &LEASE.as_millis().to_string(), &port],
     );
-    java.wait_for("ready").await;
+    java.wait_for_jvm().await;
 
     let (lock, read, write) = (
         client.lock("a"),
