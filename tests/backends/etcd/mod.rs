@@ -185,10 +185,14 @@ async fn unpolled_future_does_not_block_lease_renewal() -> Result {
     let (started, mut unpolled) = (Instant::now(), Vec::new());
     while started.elapsed() < 2 * lease {
         let mut lock = Box::pin(client.lock(format!("{}", unpolled.len())).lock());
-        assert!(futures_util::FutureExt::now_or_never(&mut lock).is_none());
-        unpolled.push(lock);
+        match futures_util::FutureExt::now_or_never(&mut lock) {
+            None => unpolled.push(lock),
+            // The background thread got the reply while this one was preempted.
+            Some(granted) => granted?.unlock().await?,
+        }
         sleep(20 * MILLI).await;
     }
+    assert!(!unpolled.is_empty());
     Ok(guard.unlock().await?)
 }
 
