@@ -12,6 +12,7 @@ pub async fn inspect_lists_holders_and_waiters(backend: &Backend) -> Result {
         .lease(10 * SECOND)
         .await?;
     let job = Client::connect(backend.url()).name("job-1").await?;
+    let started = std::time::Instant::now();
     let (order, permit) = (web.lock("order:42").await?, job.semaphore("mail", 3).await?);
     let waiter = tokio::spawn(job.lock("order:42").lock());
     wait_for_waiters(&web, "order:42", 1).await?;
@@ -37,7 +38,7 @@ pub async fn inspect_lists_holders_and_waiters(backend: &Backend) -> Result {
     // ZooKeeper does not expose the remaining session time of another client.
     if !backend.url().starts_with("zookeeper") {
         let remaining = lock.holders[0].left.expect("a holder should have a lease");
-        assert!(remaining <= 10 * SECOND && remaining > 8 * SECOND);
+        assert!(remaining <= 10 * SECOND && remaining + started.elapsed() > 8 * SECOND);
     }
     assert_eq!(web.inspect("order:*").await?.len(), 1);
     assert!(web.inspect("order").await?.is_empty());

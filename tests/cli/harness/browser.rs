@@ -1,13 +1,14 @@
 //! Controls headless Chromium through WebDriver.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::{Running, http};
-use crate::support::time::with_timeout;
+use crate::support::time::within;
 use crate::{MILLI, Result};
 
 pub struct Browser {
@@ -65,7 +66,8 @@ impl Browser {
     }
 
     pub async fn wait_for(&self, selector: &str, text: &str) -> Result {
-        with_timeout(&format!("{text:?} in {selector}"), async {
+        // A page can take several polls of many locks to show the text.
+        within(Duration::from_secs(120), async {
             while !self.has_text(selector, text).await? {
                 sleep(50 * MILLI).await;
             }
