@@ -173,6 +173,7 @@ pub enum Operation {
 
 impl Operation {
     /// Returns whether a grant means that the hold has moved to its kept ticket.
+    #[allow(dead_code, reason = "only the SQL backends need it")]
     pub fn keeps_hold(self) -> bool {
         matches!(self, Self::Keep | Self::Detach)
     }
