@@ -1,6 +1,7 @@
 //! Passing a held lock to another client.
 
 use lockwright::{Detached, LockError, Owner};
+use tokio::time::sleep;
 
 use crate::harness::{Backend, wait_for_waiters, wait_until_no_locks, with_timeout};
 use crate::{HOUR, MILLI, Result, SECOND};
@@ -80,6 +81,14 @@ pub async fn reentered_lock_is_not_detached(backend: &Backend) -> Result {
         let (outer, inner) = (owner.scope(outer).await?, owner.scope(inner).await?);
         let refusal = inner.detach(HOUR).await;
         assert!(matches!(refusal, Err(LockError::Refused(_))), "{refusal:?}");
+        // The refused guard is released in the background.
+        with_timeout(async {
+            while one.inspect(outer.name()).await?[0].holders.len() > 1 {
+                sleep(MILLI).await;
+            }
+            anyhow::Ok(())
+        })
+        .await?;
         other
             .resume(&outer.detach(HOUR).await?)
             .await?

@@ -30,6 +30,13 @@ pub async fn only_the_owner_can_reenter(backend: &Backend) -> Result {
             .is_none()
     );
 
+    // A client without a guard has to ask the backend.
+    let third = backend.client().await;
+    owner
+        .scope(third.rw_lock("a").read())
+        .await?
+        .unlock()
+        .await?;
     let read_guard = owner.scope(other.rw_lock("a").read()).await?;
     assert_eq!(
         read_guard.token(),

@@ -1,7 +1,7 @@
 //! Seeded random programs. After every step, the client must agree with the model.
 
 use std::collections::BTreeMap;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::task::Poll;
 
@@ -253,14 +253,14 @@ impl Program {
         let poll = async move {
             for _ in 0..polls {
                 if poll_fn(|cx| Poll::Ready(acquire.poll_unpin(cx).is_ready())).await {
-                    return pending().boxed();
+                    return None;
                 }
                 yield_now().await;
             }
-            acquire
+            Some(acquire)
         };
         let acquire = self.site(attempt.site).run(poll).await;
-        self.parked.extend(park_in.map(|id| (id, acquire)));
+        self.parked.extend(park_in.zip(acquire));
     }
 
     fn enter(&mut self, id: GuardId) {
