@@ -33,6 +33,7 @@ end, pcall = server.pcall }
 ";
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs Redis"]
 async fn random_operations_have_the_same_outcome() {
     let seed = std::env::var("LOCKWRIGHT_SEED").map_or(0, |seed| seed.parse().unwrap());
     println!("LOCKWRIGHT_SEED={seed}");
@@ -80,6 +81,7 @@ async fn random_operations_have_the_same_outcome() {
 /// A waiter that has just become the head has no heartbeat yet, so five seconds without a request
 /// must not remove it. Random operations rarely reach this state.
 #[tokio::test(start_paused = true)]
+#[ignore = "needs Redis"]
 async fn new_queue_head_is_not_presumed_dead() {
     let mut harness = Harness::new();
     let [mut holder, first, second, third] = ["2:1", "1:2", "0:3", "1:4"].map(single_permit);
@@ -100,6 +102,7 @@ async fn new_queue_head_is_not_presumed_dead() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs Redis"]
 async fn any_ticket_of_a_client_refreshes_its_heartbeat() {
     let mut harness = Harness::new();
     let [holder, head, last] = ["2:1", "0:2", "0:3"].map(single_permit);
