@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -21,7 +22,7 @@ use ::fred::interfaces::{
 use ::fred::types::config::{self, Config, ConnectionConfig, PerformanceConfig, TcpConfig};
 use ::fred::types::{ClusterHash, ConnectHandle, CustomCommand, RespVersion, Value};
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 use tokio::task::{AbortHandle, unconstrained};
@@ -139,10 +140,11 @@ impl Driver {
 
     pub async fn send(&self, command: &[&str]) -> Result<Vec<String>, String> {
         self.commands.submitted.fetch_add(1, Relaxed);
-        tokio::select! {
-            biased;
-            reply = self.dispatch(command) => reply,
-            () = self.commands.abandoned.notified() => Err("connection lost".to_owned()),
+        // Not `select!`, which would not send the command once the task's budget is exhausted.
+        let abandoned = pin!(self.commands.abandoned.notified());
+        match select(pin!(self.dispatch(command)), abandoned).await {
+            Either::Left((reply, _)) => reply,
+            Either::Right(_) => Err("connection lost".to_owned()),
         }
     }
 
