@@ -33,7 +33,14 @@ local function release(lock, request)
   end
   load_state(lock)
 
-  local head = queue_head(lock)
+  -- Foreign data in the queue key has no waiters to serve, and the client would retry an error.
+  local is_queue, head = pcall(queue_head, lock)
+  if not is_queue then
+    if not tostring(type(head) == 'table' and head.err or head):find('WRONGTYPE') then
+      error(head, 0)
+    end
+    return (was_in_hash or was_kept) and 'done' or 'gone'
+  end
   if may_be_queued(request, was_in_hash, head) then
     redis.call('LREM', lock.queue_key, '1', request.entry)
     head = queue_head(lock)
