@@ -320,7 +320,8 @@ async fn redisson_refusals() -> Result<Vec<LockError>> {
     let server = Server::start();
     let client = Client::connect(format!("redisson://{}", loopback(server.port()))).await?;
     let owner = Owner::new();
-    let _guard = owner.scope(client.lock("a")).await?;
+    let other = Client::connect(format!("redisson://{}", loopback(server.port()))).await?;
+    let _guard = owner.scope(other.lock("a")).await?;
     let load = async { Ok::<_, LockError>(7) };
     Ok(vec![
         client.semaphore("b", 2).await.unwrap_err(),

@@ -84,10 +84,19 @@ impl Clients {
 
     /// Returns the token of a request that must be granted.
     async fn token(&self, operation: Operation, request: &Request) -> i64 {
-        match self.call(operation, request).await {
-            Reply::Granted(grant) => grant.token,
-            reply => panic!("{reply:?} for {operation:?} {request:?}"),
-        }
+        let attempts = async {
+            loop {
+                match self.call(operation, request).await {
+                    Reply::Granted(grant) => return grant.token,
+                    // A server that is slow or does not vote yet can make a re-entry miss its majority.
+                    Reply::Queued { .. } | Reply::Busy if self.is_redlock => {
+                        tokio::time::sleep(Duration::from_millis(10)).await
+                    }
+                    reply => panic!("{reply:?} for {operation:?} {request:?}"),
+                }
+            }
+        };
+        with_timeout("a grant", attempts).await
     }
 
     /// On Redlock, a server that voted late may have issued a higher token than the others.

@@ -114,7 +114,9 @@ async fn fails_without_any_one_of_the_required_commands() -> Result {
         fixture.server.connection().ok(&[
             "ACL", "SETUSER", command, "on", ">rose", "~*", "&*", "+@all", &denied,
         ]);
-        let args = format!("doctor --url redis://{command}:rose@127.0.0.1:{port}");
+        // Each refused release is retried for this long.
+        let url = format!("redis://{command}:rose@127.0.0.1:{port}?unavailable_after=3s");
+        let args = format!("doctor --url {url}");
         let outcome = fixture.run(&args).await?;
         if outcome.stdout.is_empty() {
             outcome.assert_error(125, "refused the client");
