@@ -224,7 +224,10 @@ async fn reentry_past_its_deadline_cannot_fence() -> Result {
         let overdue = lock.clone().max_hold(MILLI).await?;
         overdue.lost().await;
         let rejected = database.execute(&overdue.fence()?).await.unwrap_err();
-        assert!(format!("{rejected:?}").contains("LW001"), "{rejected:?}");
+        assert!(
+            format!("{rejected:?}").contains("the lock was lost"),
+            "{rejected:?}"
+        );
         database.execute(&held.fence()?).await?;
         anyhow::Ok(())
     };

@@ -11,7 +11,7 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use crate::Result;
 use crate::support::server::{Server, signal};
-use crate::support::time::with_timeout;
+use crate::support::time::{TEST_TIMEOUT, with_timeout, within};
 
 pub mod browser;
 pub mod http;
@@ -77,7 +77,8 @@ pub struct Outcome {
 
 impl Outcome {
     pub async fn of(child: Child) -> Result<Self> {
-        let output = with_timeout("the process to exit", child.wait_with_output()).await?;
+        // A command such as `doctor` can sit out several timeouts of its own.
+        let output = within(3 * TEST_TIMEOUT, child.wait_with_output()).await?;
         Ok(Self {
             code: output.status.code(),
             stdout: String::from_utf8(output.stdout)?,
