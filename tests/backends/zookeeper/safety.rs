@@ -38,7 +38,16 @@ async fn leader_without_a_quorum_confirms_nothing() -> Result {
     signal_followers("CONT");
 
     // Commits the pending proposals, which would block even a read that needs no quorum.
-    reader.lock("a").await?.unlock().await?;
+    let acquire = async {
+        loop {
+            match reader.lock("a").await {
+                // The quorum can take longer to return than the reader waits.
+                Err(LockError::Unavailable(_)) => {}
+                result => return result,
+            }
+        }
+    };
+    with_timeout("the quorum", acquire).await?.unlock().await?;
     signal_followers("STOP");
     let read = reader.fenced("a").get().await;
     assert!(matches!(read, Err(LockError::Unavailable(_))), "{read:?}");
