@@ -21,7 +21,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use lockwright::{Cache, Client, Held, Lock, LockError};
+use lockwright::{Cache, Client, Held, LoadError, Lock, LockError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -94,8 +94,10 @@ async fn create_invoice(State(app): State<App>) -> ApiResult<Json<u64>> {
 }
 
 async fn get_price(State(app): State<App>, Path(item): Path<String>) -> ApiResult<Json<u64>> {
-    let key = format!("prices:{item}");
-    let lookup = app.prices.get(&item, app.load(&key));
+    let lookup = app.prices.get_with(&item, || {
+        let (app, key) = (app.clone(), format!("prices:{item}"));
+        async move { app.load(&key).await }
+    });
     let price = tokio::time::timeout(ACQUIRE_TIMEOUT, lookup)
         .await
         .map_err(|_| ApiError::Busy)??;
@@ -108,7 +110,8 @@ async fn set_price(
     Json(price): Json<u64>,
 ) -> ApiResult<Json<u64>> {
     let lock = app.prices.write(&item).timeout(ACQUIRE_TIMEOUT);
-    lock.call(|held| async move { app.store(&held, price).await })
+    // axum drops this handler if its client disconnects, but the lock must outlast the write.
+    lock.call_to_completion(|held| async move { app.store(&held, price).await })
         .await
 }
 
@@ -119,7 +122,7 @@ async fn health(State(app): State<App>) -> ApiResult<String> {
 
 type ApiResult<T> = Result<T, ApiError>;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 enum ApiError {
     #[error("not found")]
     NotFound,
@@ -129,6 +132,15 @@ enum ApiError {
     CorruptValue,
     #[error(transparent)]
     Lock(#[from] LockError),
+}
+
+impl From<LoadError<Self>> for ApiError {
+    fn from(error: LoadError<Self>) -> Self {
+        match error {
+            LoadError::Load(shared) => Self::clone(&shared),
+            LoadError::Lock(error) => error.into(),
+        }
+    }
 }
 
 impl IntoResponse for ApiError {

@@ -1,7 +1,7 @@
 //! A read-heavy cache: reads are served from memory, and a write invalidates its key everywhere.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
 use lockwright::Client;
@@ -11,26 +11,28 @@ mod support;
 const CAPACITY: usize = 10_000;
 
 /// Stands in for a database.
+#[derive(Clone)]
 struct Database {
-    prices: Mutex<HashMap<&'static str, u32>>,
+    prices: Arc<Mutex<HashMap<&'static str, u32>>>,
 }
 
 impl Database {
-    async fn select_price(&self, item: &str) -> Result<u32> {
+    async fn select_price(self, item: &str) -> Result<u32> {
         println!("cache miss: {item}");
         let prices = self.prices.lock().unwrap();
         prices.get(item).copied().context("unknown item")
     }
 
-    async fn update_price(&self, item: &'static str, price: u32) {
+    async fn update_price(self, item: &'static str, price: u32) -> Result<()> {
         self.prices.lock().unwrap().insert(item, price);
+        Ok(())
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let db = Database {
-        prices: Mutex::new([("boots", 150)].into()),
+        prices: Arc::new(Mutex::new([("boots", 150)].into())),
     };
     let shop = Client::connect(support::url()).await?;
     let admin = Client::connect(support::url()).await?;
@@ -43,11 +45,13 @@ async fn main() -> Result<()> {
         // Every cache drops "sneakers" before the update starts. "boots" stays cached.
         let write = admin_prices.write("sneakers");
         write
-            .with(|_| db.update_price("sneakers", new_price))
+            .call_to_completion(|_| db.clone().update_price("sneakers", new_price))
             .await?;
 
         for item in ["sneakers", "sneakers", "boots"] {
-            let price = shop_prices.get(item, db.select_price(item)).await?;
+            let price = shop_prices
+                .get_with(item, || db.clone().select_price(item))
+                .await?;
             println!("{item} cost {price}");
         }
     }

@@ -141,7 +141,8 @@ pub use client::cli_support;
 pub use client::{Client, Config, Connect};
 pub use error::{ConnectError, LockError, LossReason, Lost, WithError};
 pub use locks::{
-    Cache, Cached, CallPath, Detached, Election, Fenced, Guard, Held, Leader, Lock, RwLock,
+    Cache, Cached, CallPath, Detached, Election, Fenced, Guard, Held, Leader, LoadError, Lock,
+    RwLock,
 };
 pub use owner::Owner;
 pub use protocol::{LockInfo, TicketInfo};

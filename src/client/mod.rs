@@ -269,7 +269,8 @@ impl Client {
     /// the client and its clones.
     ///
     /// Live guards are lost, so finish their work first. Later calls fail with
-    /// [`LockError::Closed`]. This waits at most [`unavailable_after`](Connect::unavailable_after).
+    /// [`LockError::Closed`]. This waits at most [`unavailable_after`](Connect::unavailable_after),
+    /// and as long again beforehand for the work of [`Lock::call_to_completion`].
     ///
     /// # Cancel safety
     ///

@@ -109,7 +109,7 @@ impl Lock {
     }
 
     /// Adds the lock's name to an acquire's error, and the reason to the loss of an enclosing call.
-    fn explain(&self, error: LockError) -> LockError {
+    pub(super) fn explain(&self, error: LockError) -> LockError {
         let lock = self.display_name();
         match (error, self.enclosing_loss()) {
             (LockError::Lost, Some(reason)) => LockError::Interrupted { lock, reason },
@@ -119,7 +119,7 @@ impl Lock {
 }
 
 impl Guard {
-    fn shared_name(&self) -> std::sync::Arc<str> {
+    pub(super) fn shared_name(&self) -> std::sync::Arc<str> {
         match &self.multi {
             Some(_) => self.name().into(),
             None => self.entries[0].name.clone(),
@@ -127,7 +127,7 @@ impl Guard {
     }
 }
 
-fn flatten<T, E: From<LockError>>(
+pub(super) fn flatten<T, E: From<LockError>>(
     result: Result<Result<T, E>, WithError<Result<T, E>>>,
     name: &str,
 ) -> Result<T, E> {

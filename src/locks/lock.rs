@@ -13,7 +13,9 @@ use tokio::time::Instant;
 
 use super::guard::{Guard, PerName};
 use super::validate;
-use crate::engine::{self, Acquire, Complete, GuardPart, LockEntry, LockOptions, Session};
+use crate::engine::{
+    self, Acquire, Awaited, Complete, Frames, GuardPart, LockEntry, LockOptions, Session,
+};
 use crate::error::{LockError, LossReason};
 use crate::owner::Owner;
 use crate::protocol::Kind;
@@ -424,13 +426,18 @@ impl Lock {
             let has_way_out =
                 matches!(self.selection, Selection::Any) && suspects.len() < self.entries.len();
             if suspects.is_empty() || has_way_out {
+                let _recorded = Frames::record_wait(|| Awaited::Lock(self.display_name()));
                 return wait.await;
             }
-            let mut watch = Box::pin(join_all(suspects.iter().map(|it| it.watch())));
+            let watch = Box::pin(async {
+                let _recorded = Frames::record_wait(|| Awaited::Lock(self.display_name()));
+                join_all(suspects.iter().map(|it| it.watch())).await;
+                std::future::pending().await
+            });
             tokio::select! {
                 biased;
                 output = &mut wait => output,
-                _ = &mut watch => wait.await,
+                never = watch => never,
             }
         };
         with_timers(pin!(watched)).await

@@ -19,7 +19,7 @@ mod scoped;
 mod status;
 pub mod validate;
 
-pub use cache::{Cache, Cached};
+pub use cache::{Cache, Cached, LoadError};
 pub use call_path::CallPath;
 pub use detached::Detached;
 pub use election::{Election, Leader};

@@ -53,7 +53,7 @@ impl RwLock {
 
     /// Returns an in-memory value that is invalidated whenever a client requests the write lock.
     pub fn cached<T>(&self) -> Cached<T> {
-        Cached::new(self.read())
+        Cached::new(self.entry.clone())
     }
 }
 

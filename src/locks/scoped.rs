@@ -217,6 +217,10 @@ impl Scope {
         }
     }
 
+    pub fn guard(&self) -> &Guard {
+        &self.guard
+    }
+
     /// Runs `work` on this thread, and returns the future that releases the lock.
     pub fn run_blocking<F, T>(
         self,
@@ -232,13 +236,13 @@ impl Scope {
         self.finish(output)
     }
 
-    fn start<T>(&self, work: impl FnOnce(Held) -> T) -> Option<T> {
+    pub fn start<T>(&self, work: impl FnOnce(Held) -> T) -> Option<T> {
         let held = self.held.held();
         (held.is_held()).then(|| self.call.enter(|| work(held.clone())))
     }
 
     /// Releases or keeps the lock. `output` is `None` if a loss prevented the work from finishing.
-    fn finish<T>(self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
+    pub fn finish<T>(self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
         let held = self.held.held().clone();
         drop((self.call, self.held));
         let guard = self.guard;

@@ -56,6 +56,11 @@ pub trait Backend: Send + Sync + 'static {
         true
     }
 
+    /// Like [`is_connected`](Self::is_connected), for the server that stores the lock `name`.
+    fn is_connected_for(&self, _name: &str) -> bool {
+        self.is_connected()
+    }
+
     /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].
     fn probe(&self) {}
 
@@ -67,6 +72,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns whether each name's recheck costs a request, and [`Request::is_relaxed`] is honored.
     fn prefers_relaxed_rechecks(&self) -> bool {
         false
+    }
+
+    /// Returns whether one server stores both locks, as far as the client knows.
+    fn is_same_shard(&self, _name: &str, _other: &str) -> bool {
+        true
     }
 
     /// Checks connectivity and permissions by revoking a ticket that does not exist.
@@ -99,6 +109,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Lists the locks that have holders or waiters and match a pattern such as `order:*`.
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>>;
+
+    /// Like [`inspect`](Self::inspect) for one lock, whose name may contain `*`.
+    async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
+        let mut locks = self.inspect(name).await?.into_iter();
+        Ok(locks.find(|lock| lock.name == name))
+    }
 
     /// Collects diagnostics from each server.
     async fn server_info(&self) -> Result<Vec<ServerInfo>> {

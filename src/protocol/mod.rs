@@ -19,6 +19,7 @@ mod error;
 mod inspect;
 mod reply;
 mod request;
+pub mod volume;
 
 use std::time::Duration;
 

@@ -17,6 +17,7 @@ mod support;
 
 mod admin;
 mod blocked_workers;
+mod cache_loads;
 mod cached;
 mod cancellation;
 mod client;

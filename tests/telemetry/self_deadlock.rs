@@ -3,7 +3,7 @@
 use std::thread;
 
 use lockwright::{Client, LockError, Owner, block_on};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::support::logs;
 use crate::support::server::Server;
@@ -41,7 +41,7 @@ async fn waiting_for_own_lock_warns() -> Result {
         assert!(tokio::spawn(again.try_lock_for(SECOND)).await??.is_none());
         assert_eq!(warnings().len(), number + 1, "{held:?}");
     }
-    // Reading a cached value from within its own loader also warns.
+    // Reading a cached value from within its own loader fails instead.
     let (cached, before) = (client.rw_lock("f").cached(), warnings().len());
     let load = async {
         cached
@@ -49,8 +49,8 @@ async fn waiting_for_own_lock_warns() -> Result {
             .await
             .map(|value| *value)
     };
-    assert!(timeout(SECOND, cached.get(load)).await.is_err());
-    assert_eq!(warnings().len(), before + 1);
+    assert!(matches!(cached.get(load).await, Err(LockError::Refused(_))));
+    assert_eq!(warnings().len(), before);
     // A task that moves its permits to other tasks is not waiting for itself.
     let (workers, before) = (client.semaphore("workers", 2), warnings().len());
     for _ in 0..3 {

@@ -60,8 +60,7 @@ impl Attempt {
 
 impl Worker {
     pub fn new(client: Arc<LockTable>, checker: Arc<Mutex<Checker>>) -> Self {
-        let caches =
-            NAMES.map(|name| Cached::new(Lock::new(Kind::Read, [client.entry(name.to_owned())])));
+        let caches = NAMES.map(|name| Cached::new(client.entry(name.to_owned())));
         Self {
             client,
             caches,

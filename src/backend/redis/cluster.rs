@@ -88,6 +88,11 @@ impl Cluster {
         node.is_ok_and(|node| node.is_connected())
     }
 
+    pub fn has_same_primary(&self, key: &str, other: &str) -> bool {
+        let map = self.map.lock_unpoisoned();
+        map.primary_for(key) == map.primary_for(other)
+    }
+
     /// Runs a script on the primary for `key`. All keys of the call must be in the same slot.
     pub async fn eval(&self, key: &str, call: ScriptCall<'_>) -> Result<Vec<String>> {
         let node = self.map.lock_unpoisoned().connection_for(key);

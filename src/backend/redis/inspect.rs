@@ -43,6 +43,11 @@ pub async fn inspect(router: &Router, keys: &Keys, pattern: &str) -> Result<Vec<
     Ok(locks)
 }
 
+pub async fn inspect_one(router: &Router, keys: &Keys, name: &str) -> Result<Option<LockInfo>> {
+    let lines = read(router, keys, &[name.to_owned()]).await?;
+    Ok(codec::decode_locks(&lines, |key| keys.lock_name(key)).next())
+}
+
 async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<String>> {
     let keys: Vec<_> = names
         .iter()

@@ -208,6 +208,15 @@ impl Backend for RedisBackend {
         !self.router.allows_multi_key_calls() && !self.polling.is_enabled()
     }
 
+    fn is_same_shard(&self, name: &str, other: &str) -> bool {
+        match &*self.router {
+            Router::Single(_) => true,
+            Router::Cluster(cluster) => {
+                cluster.has_same_primary(&self.keys.lock(name), &self.keys.lock(other))
+            }
+        }
+    }
+
     async fn ping(&self, client_id: &str) -> Result<()> {
         let name = ping::reachable_name(&self.router, &self.keys, client_id);
         let request = Request::for_ticket(&name, &format!("{client_id}:0"));
@@ -219,6 +228,10 @@ impl Backend for RedisBackend {
 
     fn is_connected(&self) -> bool {
         self.router.is_connected()
+    }
+
+    fn is_connected_for(&self, name: &str) -> bool {
+        self.router.is_connected_for(&self.keys.lock(name))
     }
 
     fn probe(&self) {
@@ -264,6 +277,10 @@ impl Backend for RedisBackend {
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
         self.batcher.flush().await?;
         inspect::inspect(&self.router, &self.keys, pattern).await
+    }
+
+    async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
+        inspect::inspect_one(&self.router, &self.keys, name).await
     }
 
     async fn server_info(&self) -> Result<Vec<ServerInfo>> {

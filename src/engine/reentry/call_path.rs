@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use smallvec::SmallVec;
 
+use super::load::{Awaited, Load, LoadWait};
 use super::part::GuardPart;
 use super::view::HoldView;
 
@@ -23,6 +24,8 @@ struct Frame {
     views: SmallVec<[HoldView; 1]>,
     /// A task that was given the call path can outlive the call.
     has_returned: AtomicBool,
+    /// Set if the call is a cache's load.
+    load: Option<Arc<Load>>,
     caller: Frames,
 }
 
@@ -44,9 +47,19 @@ impl Frames {
 
     /// Adds a call that holds `views`, which must be sorted by name.
     pub fn call(self, views: impl IntoIterator<Item = HoldView>) -> Call {
+        self.call_as(views, None)
+    }
+
+    /// Like [`call`](Self::call), for a call that may be a cache's load.
+    pub fn call_as(
+        self,
+        views: impl IntoIterator<Item = HoldView>,
+        load: Option<Arc<Load>>,
+    ) -> Call {
         Call(Self(Some(Arc::new(Frame {
             views: views.into_iter().collect(),
             has_returned: AtomicBool::new(false),
+            load,
             caller: self,
         }))))
     }
@@ -84,10 +97,36 @@ impl Frames {
             let guards = frame.views.iter().filter_map(GuardPart::share);
             pinned.guards.extend(guards);
             let views = pinned.guards[start..].iter().map(GuardPart::view).cloned();
-            let call = pinned.frames().call(views);
+            let call = pinned.frames().call_as(views, frame.load.clone());
             pinned.calls.push(call);
         }
         pinned
+    }
+
+    /// Returns whether a call on this path is still running.
+    pub fn has_caller(&self) -> bool {
+        self.running().next().is_some()
+    }
+
+    /// Returns the cache loads on this path.
+    pub fn loads(&self) -> impl Iterator<Item = &Load> {
+        self.running().filter_map(|frame| frame.load.as_deref())
+    }
+
+    /// Records a wait in the cache loads on the current path, if any, until the result is dropped.
+    pub fn record_wait(awaited: impl Fn() -> Awaited) -> Option<Arc<LoadWait>> {
+        let record = |frames: &Self| {
+            let mut wait = None;
+            for load in frames.loads() {
+                load.add_wait(wait.get_or_insert_with(|| LoadWait::new(awaited())));
+            }
+            wait
+        };
+        CURRENT.try_with(record).ok()?
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Frame> {
+        self.iter().filter(|frame| !frame.has_returned.load(SeqCst))
     }
 
     fn iter(&self) -> impl Iterator<Item = &Frame> {

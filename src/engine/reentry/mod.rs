@@ -18,6 +18,7 @@
 
 pub mod call_path;
 pub mod holding;
+pub mod load;
 pub mod owners;
 pub mod part;
 pub mod record;

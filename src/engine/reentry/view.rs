@@ -50,7 +50,8 @@ impl HoldView {
         self.ticket().pin()
     }
 
-    fn ticket(&self) -> Arc<Ticket> {
+    /// Returns the ticket for observing it.
+    pub fn ticket(&self) -> Arc<Ticket> {
         match &self.source {
             Source::Ticket(ticket) => ticket.clone(),
             Source::Holding(holding, _) => holding.ticket(),

@@ -3,6 +3,7 @@
 pub mod events;
 mod release;
 pub mod renewal;
+pub mod revoker;
 pub mod standby;
 pub mod ticket;
 
@@ -22,6 +23,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{self, unconstrained};
 use tokio::time::{Instant, sleep};
 
+use self::revoker::Revoker;
 use self::standby::Standby;
 use self::ticket::Ticket;
 use crate::error::LockError;
@@ -69,6 +71,9 @@ pub struct Session {
     tickets: Mutex<BTreeMap<u64, Arc<Ticket>>>,
     early_renewals: UnboundedSender<EarlyRenewal>,
     standby: Standby,
+    revoker: Arc<Revoker>,
+    /// Has a receiver for each piece of work that `close` lets finish.
+    uncancellable_work: watch::Sender<()>,
     last_sequence: AtomicU64,
     pub(in crate::engine) started: Instant,
     is_closed: AtomicBool,
@@ -93,6 +98,8 @@ impl Session {
             started: Instant::now(),
             early_renewals,
             standby: Standby::new(),
+            revoker: Arc::default(),
+            uncancellable_work: watch::Sender::new(()),
             last_sequence: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             is_runtime_gone: AtomicBool::new(false),

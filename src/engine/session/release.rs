@@ -74,8 +74,27 @@ impl Session {
         }
     }
 
+    /// Makes `close` wait until the result is dropped, for up to `unavailable_after`.
+    pub fn delay_close(&self) -> impl Send + use<> {
+        self.uncancellable_work.subscribe()
+    }
+
     /// Closes the client and releases every ticket, waiting up to `unavailable_after`.
     pub async fn close(self: &Arc<Self>) {
+        if self.uncancellable_work.is_closed() {
+            return self.close_now().await;
+        }
+        let session = self.clone();
+        let closing = self.runtime.spawn(async move {
+            let finished = session.uncancellable_work.closed();
+            let _ = timeout(session.config.unavailable_after, finished).await;
+            session.close_now().await;
+        });
+        // Fails only if the runtime shuts down, which closes the client too.
+        let _ = closing.await;
+    }
+
+    async fn close_now(self: &Arc<Self>) {
         let tickets = self.shut_down();
         let release_all = || join_all(tickets.iter().map(|ticket| self.release(ticket)));
         let first_pass = release_all();
@@ -107,11 +126,11 @@ async fn release_with_retry(session: &Session, ticket: &Ticket) -> Result<(), Lo
     let lifetime = if ticket.keep_requested.load(Relaxed) {
         MAX_LEASE
     } else {
-        ticket.request.lease
+        ticket.effective_lease()
     };
     let was_used = ticket.last_token.load(Relaxed) > 0;
     let patience = lifetime.min(session.config.unavailable_after);
-    let (mut delay, mut has_warned) = (RETRY_DELAY, false);
+    let (mut delay, mut has_warned) = (RETRY_DELAY, ticket.serves_cache());
     while let Err(error) = reply {
         let is_refused = matches!(error, BackendError::Permanent(_));
         let elapsed = started.elapsed();

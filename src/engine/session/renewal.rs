@@ -48,7 +48,7 @@ async fn renew_batch(backend: &dyn Backend, session: &Arc<Session>, tickets: &[A
         match reply {
             Ok(reply) => apply_renewal(session, ticket, reply, sent_at),
             // The next pass retries, until the lease expires.
-            Err(error) if ticket.is_held() => {
+            Err(error) if ticket.is_held() && !ticket.is_covered() => {
                 telemetry::renewal_failed(&ticket.request.lock, &error)
             }
             Err(_) => {}
@@ -67,7 +67,12 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
             ticket.on_renewed(grant, sent_at);
             session.yield_to_writer(ticket);
         }
-        _ => ticket.on_not_held(sent_at),
+        _ => {
+            ticket.on_not_held(sent_at);
+            if ticket.is_volume() {
+                session.for_each_ticket(Ticket::follow_volume);
+            }
+        }
     }
 }
 

@@ -80,7 +80,9 @@ async fn stand_by(session: Arc<Session>) {
             continue;
         }
         // Regardless of `is_renewing`: that renewal may be stuck in the blocked runtime.
-        let due = session.tickets_where(|ticket| ticket.needs_renewal(Duration::ZERO));
+        // That runtime cannot release cache entries either, so their volume leases must end.
+        let due = session
+            .tickets_where(|ticket| !ticket.is_volume() && ticket.needs_renewal(Duration::ZERO));
         if due.is_empty() {
             continue;
         }

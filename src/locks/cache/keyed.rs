@@ -1,65 +1,54 @@
 //! A bounded cache with a read/write lock per key.
 
 use std::fmt;
-use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use lru::LruCache;
-
-use super::slot::Slot;
-use crate::engine::LockTable;
+use super::core::{Core, Locks, Options};
+use super::error::LoadError;
+use crate::engine::{LockTable, Volumes};
 use crate::error::LockError;
 use crate::locks::lock::Lock;
 use crate::protocol::Kind;
-use crate::sync::MutexExt;
-
-type Slots<T> = LruCache<Box<str>, Arc<Slot<T>>>;
 
 /// A bounded in-memory cache whose values are never older than the last completed write.
 ///
-/// Each key behaves like a [`Cached`](crate::Cached) value under the read/write lock
-/// `<name>:<key>`. When the cache is full, the least recently used entry is evicted and its read
-/// lock released. Create the cache once with [`Client::cache`](crate::Client::cache); clones share
-/// its entries.
+/// Each value is loaded and kept under the read lock `<name>:<key>`, which the cache releases when
+/// a writer waits. When the cache is full, an entry that was not used recently is evicted. Create
+/// the cache once with [`Client::cache`](crate::Client::cache); clones share its entries.
 ///
 /// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn main() -> anyhow::Result<()> {
 /// # let client = lockwright::Client::connect("memory://").await?;
-/// # async fn select_price(_: &str) -> Result<u32, lockwright::LockError> { Ok(80) }
-/// # async fn update_price(_: &str, _: u32) {}
+/// # async fn select_price(_: &str) -> std::io::Result<u32> { Ok(80) }
+/// # async fn update_price(_: &str, _: u32) -> anyhow::Result<()> { Ok(()) }
 /// let prices = client.cache::<u32>("prices", 10_000);
-/// let price = prices.get("boots", select_price("boots")).await?;
+/// let price = prices.get_with("boots", || select_price("boots")).await?;
 ///
 /// // In any process. Every cache drops this key before the update starts.
-/// prices.write("boots").with(|_| update_price("boots", *price + 5)).await?;
+/// prices.write("boots").call_to_completion(|_| update_price("boots", *price + 5)).await?;
 /// # Ok(())
 /// # }
 /// ```
 pub struct Cache<T> {
-    table: Arc<LockTable>,
-    name: Arc<str>,
-    lease: Option<Duration>,
-    /// `None` if the capacity is zero.
-    slots: Option<Arc<Mutex<Slots<T>>>>,
+    core: Arc<Core<T>>,
+    options: Options,
 }
 
 impl<T> Cache<T> {
     pub(crate) fn new(table: Arc<LockTable>, name: String, capacity: usize) -> Self {
-        let slots = NonZeroUsize::new(capacity).map(|capacity| {
-            // `LruCache::new` would allocate the whole capacity at once.
-            let mut slots = LruCache::unbounded();
-            slots.resize(capacity);
-            Arc::new(Mutex::new(slots))
-        });
-        Self {
+        let name = Arc::<str>::from(name);
+        let locks = Locks::Keyed {
             table,
-            name: name.into(),
-            lease: None,
-            slots,
+            volumes: Volumes::new(name.clone()),
+            name,
+        };
+        Self {
+            core: Core::new(locks, capacity),
+            options: Options::default(),
         }
     }
 
@@ -67,79 +56,143 @@ impl<T> Cache<T> {
     /// See [`Lock::lease`].
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
-        self.lease = Some(length);
+        self.options.lease = Some(length);
         self
     }
 
-    /// Returns the value cached for `key`, or runs `load` under the key's read lock. See
-    /// [`Cached::get`](crate::Cached::get).
+    /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
+    /// that was made without the write lock.
+    #[must_use]
+    #[doc(alias = "time_to_live", alias = "ttl")]
+    pub fn max_age(mut self, age: Duration) -> Self {
+        self.options.max_age = Some(age);
+        self
+    }
+
+    /// Makes a miss run its load without the read lock, and cache nothing, instead of waiting for
+    /// that lock for more than `limit`. While the client is disconnected, it does not wait at all.
+    ///
+    /// This keeps a service up during an outage of the backend. No stale value is returned, but
+    /// the data source then serves every lookup, and a load can run concurrently with a write.
+    #[must_use]
+    pub fn read_through_after(mut self, limit: Duration) -> Self {
+        self.options.read_through_after = Some(limit);
+        self
+    }
+
+    /// Returns the value cached for `key`, or acquires the key's read lock and calls `load`.
+    ///
+    /// Concurrent callers share one load, and its error. The load can re-enter its read lock and
+    /// its caller's locks, and can get other keys.
+    ///
+    /// Nothing is cached or shared within [`call`](Lock::call) or [`with`](Lock::with) on the key's
+    /// lock, or in the scope of an [`Owner`](crate::Owner), because the caller may be writing.
     ///
     /// # Errors
     ///
-    /// As for `Cached::get`, and [`LockError::Refused`] if the capacity is zero.
+    /// Returns [`LoadError::Load`] if the load fails, and otherwise [`LoadError::Lock`] with:
+    ///
+    /// * Any error of [`Lock::lock`].
+    /// * [`LockError::Lost`] if the read lock is lost, which cancels the load.
+    /// * [`LockError::TimedOut`] if a writer waits for the key while the load has waited 5 s for
+    ///   another lock. That cancels the load, because the two may be deadlocked.
+    /// * [`LockError::Refused`] if the capacity is zero, or the load needs its own value.
+    ///
+    /// # Panics
+    ///
+    /// A panic in the load resumes in the caller that started it. The next caller runs its own.
+    ///
+    /// # Cancel safety
+    ///
+    /// A shared load runs in a task on the client's runtime. Once started, it finishes and fills the
+    /// cache even if every caller has given up, so give it a timeout of its own.
+    #[doc(alias = "try_get_with")]
+    pub fn get_with<E, Fut>(
+        &self,
+        key: &str,
+        load: impl FnOnce() -> Fut,
+    ) -> impl Future<Output = Result<Arc<T>, LoadError<E>>>
+    where
+        T: Send + Sync + 'static,
+        E: Send + Sync + 'static,
+        Fut: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        self.core.get_with(&self.options, key, load)
+    }
+
+    /// Like [`get_with`](Self::get_with), for a load that borrows or is not `Send`. On a hit, `load`
+    /// is not polled.
+    ///
+    /// **`load` must not read before it is polled**, as `spawn_blocking(query)` would: that value
+    /// predates the lock. If `load` fails, the next caller runs its own.
+    ///
+    /// # Errors
+    ///
+    /// As for [`get_with`](Self::get_with).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `load` and releases the read lock.
     pub async fn get<E: From<LockError>>(
         &self,
         key: &str,
         load: impl Future<Output = Result<T, E>>,
     ) -> Result<Arc<T>, E> {
-        let Some(slots) = &self.slots else {
-            return Err(LockError::Refused(format!(
-                "invalid capacity 0 for cache {:?}: expected at least 1",
-                self.name
-            ))
-            .into());
-        };
-        if let Some(value) = slots.lock_unpoisoned().get(key).and_then(|slot| slot.hit()) {
-            return Ok(value);
-        }
-        let read = self.lock(Kind::Read, key);
-        read.validate()?;
-        let slot = find_or_insert(slots, key);
-        // Boxed to keep the future of a hit small.
-        Box::pin(slot.miss(&read, load)).await
+        self.core.get(&self.options, key, load).await
     }
 
-    /// Returns the write lock of `key`. Hold it while changing the data that `load` reads.
+    /// Returns the write lock of `key`. Change the data that its load reads within
+    /// [`call_to_completion`](Lock::call_to_completion).
     ///
     /// Caches release a key only for a writer that waits, so `try_lock` finds a cached key held.
     pub fn write(&self, key: &str) -> Lock {
-        self.lock(Kind::Write, key)
+        let entry = self.core.locks.entry(key);
+        self.options.apply(Lock::new(Kind::Write, [entry]))
     }
 
-    fn lock(&self, kind: Kind, key: &str) -> Lock {
-        let lock = Lock::new(kind, [self.table.entry(format!("{}:{key}", self.name))]);
-        match self.lease {
-            Some(length) => lock.lease(length),
-            None => lock,
-        }
+    /// Returns the write locks of all `keys` as one, which is acquired like
+    /// [`Client::lock_all`](crate::Client::lock_all).
+    pub fn write_all(&self, keys: impl IntoIterator<Item = impl AsRef<str>>) -> Lock {
+        let entry = |key: &str| self.core.locks.entry(key);
+        let mut entries: Vec<_> = keys.into_iter().map(|key| entry(key.as_ref())).collect();
+        entries.sort_by(|left, right| left.name.cmp(&right.name));
+        entries.dedup_by(|left, right| left.name == right.name);
+        self.options.apply(Lock::new(Kind::Write, entries))
     }
-}
 
-fn find_or_insert<T>(slots: &Mutex<Slots<T>>, key: &str) -> Arc<Slot<T>> {
-    let mut slots = slots.lock_unpoisoned();
-    if let Some(slot) = slots.get(key) {
-        return slot.clone();
+    /// Removes `key` from this cache and its clones. The result of a running load is not cached.
+    ///
+    /// To remove it in every process, acquire its [write lock](Self::write).
+    pub fn invalidate(&self, key: &str) {
+        self.core.invalidate(key);
     }
-    let slot = Arc::<Slot<T>>::default();
-    // Dropping the evicted entry sends a release, which must not delay hits.
-    let _evicted = slots.push(key.into(), slot.clone());
-    drop(slots);
-    slot
+
+    /// Like [`invalidate`](Self::invalidate), for all keys.
+    #[doc(alias = "invalidate_all")]
+    pub fn clear(&self) {
+        self.core.clear();
+    }
+
+    /// Returns the number of values in memory, including any that have exceeded the maximum age.
+    #[doc(alias = "len")]
+    pub fn entry_count(&self) -> usize {
+        self.core.sweep();
+        self.core.store.len()
+    }
 }
 
 impl<T> Clone for Cache<T> {
     fn clone(&self) -> Self {
         Self {
-            table: self.table.clone(),
-            name: self.name.clone(),
-            lease: self.lease,
-            slots: self.slots.clone(),
+            core: self.core.clone(),
+            options: self.options,
         }
     }
 }
 
 impl<T> fmt::Debug for Cache<T> {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.debug_tuple("Cache").field(&self.name).finish()
+        let name = self.core.locks.name();
+        f.debug_tuple("Cache").field(name).finish()
     }
 }

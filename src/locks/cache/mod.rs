@@ -2,11 +2,26 @@
 //!
 //! A value is loaded under a read lock, and served only while that lock is still held. A writer
 //! cannot start before every cache has released, so no value is older than the last completed
-//! write. Start at [`slot`]: [`Cached`] has one slot, and [`Cache`] one per key.
+//! write. [`Cache`] and [`Cached`] are thin handles: start at [`core`].
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`core`] | Serves a hit, or leads or follows the load of a miss |
+//! | [`store`] | The entries, and their eviction |
+//! | [`flight`] | Lets concurrent callers share a load |
+//! | [`load`] | Runs a load as a callee of its read lock, and ends its part in a deadlock |
+//! | [`write`](mod@write) | The write that outlives its caller |
 
+mod core;
+mod error;
+mod flight;
 mod keyed;
+mod load;
+mod metrics;
 mod single;
-mod slot;
+mod store;
+mod write;
 
+pub use error::LoadError;
 pub use keyed::Cache;
 pub use single::Cached;

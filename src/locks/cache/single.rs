@@ -5,12 +5,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::slot::Slot;
-use crate::engine::RECHECK_INTERVAL;
+use super::core::{Core, Locks, Options};
+use super::error::LoadError;
+use crate::engine::{LockEntry, RECHECK_INTERVAL};
 use crate::error::LockError;
 use crate::locks::lock::Lock;
+use crate::protocol::Kind;
 use crate::runtime::with_timers;
 
 /// An in-memory value that is never older than the last completed write. Clones share the value.
@@ -30,23 +32,26 @@ use crate::runtime::with_timers;
 /// }
 ///
 /// let price = client.rw_lock("price").cached();
-/// assert_eq!(*price.get(load_price()).await?, 80); // miss
-/// assert_eq!(*price.get(load_price()).await?, 80); // hit
+/// assert_eq!(*price.get_with(load_price).await?, 80); // miss
+/// assert_eq!(*price.get_with(load_price).await?, 80); // hit
 /// client.rw_lock("price").write().await?.unlock().await?; // in any process
-/// assert_eq!(*price.get(load_price()).await?, 80); // miss
+/// assert_eq!(*price.get_with(load_price).await?, 80); // miss
 /// # Ok(())
 /// # }
 /// ```
 pub struct Cached<T> {
-    read: Lock,
-    slot: Arc<Slot<T>>,
+    core: Arc<Core<T>>,
+    options: Options,
 }
 
+/// The key of the only value.
+const KEY: &str = "";
+
 impl<T> Cached<T> {
-    pub(crate) fn new(read: Lock) -> Self {
+    pub(crate) fn new(entry: Arc<LockEntry>) -> Self {
         Self {
-            read,
-            slot: Arc::default(),
+            core: Core::new(Locks::Single(entry), 1),
+            options: Options::default(),
         }
     }
 
@@ -54,24 +59,47 @@ impl<T> Cached<T> {
     /// [`Lock::lease`].
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
-        self.read = self.read.lease(length);
+        self.options.lease = Some(length);
         self
     }
 
-    /// Returns the cached value, or runs `load` under the read lock. On a hit, `load` is not polled.
-    ///
-    /// Concurrent callers share one load, and any [`LockError`]. If that `load` fails or is
-    /// cancelled, the next caller runs its own. After a reconnect, the value is revalidated by
-    /// renewing its read lock rather than reloaded.
-    ///
-    /// Nothing is cached within [`with`](Lock::with) on the same lock, or in the scope of an
-    /// [`Owner`](crate::Owner), because the caller may itself be writing.
-    /// `load` deadlocks if it gets the same value or acquires its write lock.
+    /// See [`Cache::max_age`](crate::Cache::max_age).
+    #[must_use]
+    pub fn max_age(mut self, age: Duration) -> Self {
+        self.options.max_age = Some(age);
+        self
+    }
+
+    /// See [`Cache::read_through_after`](crate::Cache::read_through_after).
+    #[must_use]
+    pub fn read_through_after(mut self, limit: Duration) -> Self {
+        self.options.read_through_after = Some(limit);
+        self
+    }
+
+    /// Returns the cached value, or acquires the read lock and calls `load`.
     ///
     /// # Errors
     ///
-    /// Returns the errors of `load` and of [`Lock::lock`], and [`LockError::Lost`] if the read lock
-    /// was lost during the load.
+    /// See [`Cache::get_with`](crate::Cache::get_with), which also describes how loads are shared.
+    pub fn get_with<E, Fut>(
+        &self,
+        load: impl FnOnce() -> Fut,
+    ) -> impl Future<Output = Result<Arc<T>, LoadError<E>>>
+    where
+        T: Send + Sync + 'static,
+        E: Send + Sync + 'static,
+        Fut: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        self.core.get_with(&self.options, KEY, load)
+    }
+
+    /// Like [`get_with`](Self::get_with), for a load that borrows or is not `Send`. **`load` must
+    /// not read before it is polled.**
+    ///
+    /// # Errors
+    ///
+    /// See [`Cache::get`](crate::Cache::get).
     ///
     /// # Cancel safety
     ///
@@ -80,11 +108,12 @@ impl<T> Cached<T> {
         &self,
         load: impl Future<Output = Result<T, E>>,
     ) -> Result<Arc<T>, E> {
-        match self.slot.hit() {
-            Some(value) => Ok(value),
-            // Boxed to keep the future of a hit small.
-            None => Box::pin(self.slot.miss(&self.read, load)).await,
-        }
+        self.core.get(&self.options, KEY, load).await
+    }
+
+    /// Removes the value from this cache and its clones. The result of a running load is not cached.
+    pub fn invalidate(&self) {
+        self.core.invalidate(KEY);
     }
 
     /// Waits until the value may have changed since `seen` was loaded.
@@ -95,24 +124,43 @@ impl<T> Cached<T> {
     #[doc(alias = "CountDownLatch")]
     #[doc(alias = "Condition")]
     pub async fn changed(&self, seen: &Arc<T>) {
-        if self.read.may_reenter() {
+        let read = self.read();
+        // Without a pause, a loop that reads through would spin.
+        let is_bypassed = read.may_reenter()
+            || (self.options.read_through_after.is_some()
+                && !read
+                    .session()
+                    .backend
+                    .is_connected_for(self.core.locks.name()));
+        if is_bypassed {
             return with_timers(pin!(async { sleep(RECHECK_INTERVAL).await })).await;
         }
-        self.slot.invalidated(seen).await;
+        let current = self.core.store.find(KEY, |entry| {
+            Arc::ptr_eq(&entry.value, seen)
+                .then(|| (entry.read.ticket.clone(), self.options.time_left(entry)))
+        });
+        if let Some((ticket, time_left)) = current {
+            let invalidated = async { timeout(time_left, ticket.cache_invalidated()).await };
+            let _ = with_timers(pin!(invalidated)).await;
+        }
+    }
+
+    fn read(&self) -> Lock {
+        Lock::new(Kind::Read, [self.core.locks.entry(KEY)])
     }
 }
 
 impl<T> Clone for Cached<T> {
     fn clone(&self) -> Self {
         Self {
-            read: self.read.clone(),
-            slot: self.slot.clone(),
+            core: self.core.clone(),
+            options: self.options,
         }
     }
 }
 
 impl<T> fmt::Debug for Cached<T> {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.debug_tuple("Cached").field(&self.read).finish()
+        f.debug_tuple("Cached").field(&self.read()).finish()
     }
 }

@@ -26,7 +26,7 @@ impl Hold {
             kind,
             request.permits,
             owner,
-            request.lease,
+            original.effective_lease(),
         );
         let mut duplicate = Self::new(session.clone(), ticket);
         while original.is_held() {

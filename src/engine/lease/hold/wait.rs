@@ -147,6 +147,15 @@ impl Hold {
         }
     }
 
+    /// Sends one request that does not queue, and is not retried. The hold must be new.
+    pub(in crate::engine) async fn attempt(mut self) -> Option<Self> {
+        self.send(Operation::TryAcquire, Instant::now()).ok()?;
+        if self.receive().await == Ok(Reply::Busy) {
+            self.disown();
+        }
+        self.begin_use().map(|_| self)
+    }
+
     /// Sends a request, unless a cancelled task left one in flight that can still be trusted.
     fn send(&mut self, operation: Operation, deadline: Instant) -> Result<(), LockError> {
         let ticket = self.ticket.clone();
@@ -189,6 +198,9 @@ impl Hold {
                 self.queued_at = Some(Instant::now());
             }
             _ => {}
+        }
+        if let Ok(reply @ (Reply::Queued { .. } | Reply::Busy)) = reply {
+            self.session.on_not_granted(&self.ticket, reply);
         }
         reply
     }

@@ -15,18 +15,20 @@
 //! | `Held`, in use | `NotHeld` reply | `Ended`: the lock is lost |
 //! | any | release, shutdown | `Ended` |
 
+mod cache;
 mod queries;
 mod state;
 
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst,
 };
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub use cache::{CacheRole, EndedEntries};
 pub use queries::CacheStatus;
 pub use state::User;
 use state::{Lease, Phase, TicketState, expiry};
@@ -59,6 +61,7 @@ pub struct Ticket {
     pub releases_sent: AtomicU32,
     /// Starts at the requested number, and falls with each partial release.
     pub permits: AtomicU32,
+    cache_role: OnceLock<CacheRole>,
     clock: Clock,
     state: Mutex<TicketState>,
     changed: Notify,
@@ -76,6 +79,7 @@ impl Ticket {
             is_relaxed: AtomicBool::new(false),
             was_revoked: AtomicBool::new(false),
             last_token: AtomicI64::new(0),
+            cache_role: OnceLock::new(),
             clock,
             changed: Notify::new(),
             releases_sent: AtomicU32::new(0),
@@ -190,6 +194,7 @@ impl Ticket {
         });
         if let Some(reason) = loss {
             self.report_loss(reason);
+            self.report_invalidation();
         }
     }
 
@@ -303,8 +308,9 @@ impl Ticket {
 
     /// Ends the ticket. Returns whether a task acquired the lock with it, and it was still held.
     pub fn end(&self) -> bool {
-        let mut loss = None;
+        let (mut loss, mut was_cached) = (None, false);
         let was_held = self.update(|state, now| {
+            was_cached = state.is_cached() && !state.is_ended();
             loss = state.undetected_loss(now);
             state.loss = state.loss.or(loss);
             let was_held = state.is_held(now);
@@ -313,6 +319,9 @@ impl Ticket {
         });
         if let Some(reason) = loss {
             self.report_loss(reason);
+        }
+        if was_cached {
+            self.report_invalidation();
         }
         was_held && self.last_token.load(Relaxed) > 0
     }
@@ -332,6 +341,10 @@ impl Ticket {
     /// Records and logs a loss.
     pub fn report_loss(&self, reason: LossReason) {
         self.state.lock_unpoisoned().loss.get_or_insert(reason);
+        if self.serves_cache() {
+            let lock = &*self.request.lock;
+            return tracing::debug!(lock, "a cache has lost a lock, and will reload");
+        }
         telemetry::lock_lost(&self.request.lock, self.last_token.load(Relaxed), reason);
     }
 

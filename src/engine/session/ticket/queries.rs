@@ -120,22 +120,20 @@ impl Ticket {
         self.state.lock_unpoisoned().unconfirmed_at > Some(sent_at)
     }
 
-    /// Returns whether the hold is in use, and a third of a full lease will have elapsed `within`
-    /// the given time.
+    /// Returns whether the hold is in use, and is due for renewal `within` the given time. That is
+    /// normally when a third of a full lease has elapsed.
     pub fn needs_renewal(&self, within: Duration) -> bool {
         let state = self.state.lock_unpoisoned();
         state.user.is_some()
             && state.lease().is_some_and(|lease| {
-                lease.expires_at - self.now() < self.request.lease * 2 / 3 + within
+                (lease.expires_at - self.now()).saturating_sub(within) < self.renewal_threshold()
             })
     }
 
     /// Returns whether the hold ran out while in use, and has not been released yet.
     pub fn is_overdue(&self) -> bool {
-        self.state
-            .lock_unpoisoned()
-            .undetected_loss(self.now())
-            .is_some()
+        let loss = self.state.lock_unpoisoned().undetected_loss(self.now());
+        loss.is_some() || self.is_unclaimed()
     }
 
     /// Completes when the ticket stops waiting, or must repeat its request.

@@ -1,0 +1,123 @@
+//! The reader's side of volume leases (Yin, Alvisi, Dahlin and Lin, 1999).
+//!
+//! Renewing every entry's hold would cost the backend clients times keys. Instead, the holds get a
+//! long lease, and are trusted only while one short lease, the volume lease, is held as well. After
+//! a crash that lease ends, and [a writer revokes the holds](crate::engine::session::revoker).
+//!
+//! * The volume lease is held before a ticket names it, and is never acquired again.
+//! * A covered ticket never queues, so a crash cannot leave a waiter with a long lease behind.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use tokio::time::Instant;
+
+use super::hold::Hold;
+use crate::engine::session::Session;
+use crate::engine::session::ticket::{CacheRole, EndedEntries};
+use crate::protocol::volume::{self, COVERED_LEASE};
+use crate::protocol::{Feature, Kind, Request};
+use crate::sync::MutexExt;
+
+/// How long a cache uses ordinary holds after it has failed to acquire a volume lease.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many names are tried to find one on a given shard.
+const MAX_CANDIDATES: usize = 10_000;
+
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+
+/// One cache's volume leases: one for each shard, so that a failed shard affects only its own keys.
+/// Dropping this releases them.
+pub struct Volumes {
+    cache: Arc<str>,
+    volumes: Mutex<Vec<Volume>>,
+}
+
+#[derive(Clone)]
+struct Volume {
+    number: u64,
+    name: Arc<str>,
+    lease: Duration,
+    requested_at: Instant,
+    hold: Shared<BoxFuture<'static, Option<Arc<Hold>>>>,
+}
+
+impl Volumes {
+    pub fn new(cache: Arc<str>) -> Self {
+        Self {
+            cache,
+            volumes: Mutex::default(),
+        }
+    }
+
+    /// Makes one attempt to read-lock `lock` under a volume lease of the length `lease`.
+    pub async fn try_read(
+        &self,
+        session: &Arc<Session>,
+        lock: &Arc<str>,
+        lease: Duration,
+        ended: &Arc<EndedEntries>,
+    ) -> Option<Hold> {
+        if lease >= COVERED_LEASE || !session.capabilities().supports(Feature::PerLockLeases) {
+            return None;
+        }
+        let Volume { number, hold, .. } = self.volume_for(session, lock, lease)?;
+        let volume = hold.await.filter(|volume| volume.ticket.is_held())?;
+        let ticket = session.register_with(|id| {
+            let id = volume::covered_ticket(&id, &self.cache, number);
+            Request::new(lock.clone(), id.into(), Kind::Read, 1, COVERED_LEASE)
+        });
+        ticket.set_cache_role(CacheRole::Entry {
+            ended: ended.clone(),
+            volume: Some(volume.ticket.clone()),
+        });
+        let hold = Hold::new(session.clone(), ticket).attempt().await?;
+        hold.ticket.follow_volume();
+        hold.ticket.is_held().then_some(hold)
+    }
+
+    fn volume_for(&self, session: &Arc<Session>, lock: &str, lease: Duration) -> Option<Volume> {
+        let is_beside_lock = |name: &str| session.backend.is_same_shard(name, lock);
+        let mut volumes = self.volumes.lock_unpoisoned();
+        volumes.retain(|volume| !volume.is_over());
+        let known = (volumes.iter()).find(|it| it.lease == lease && is_beside_lock(&it.name));
+        if let Some(volume) = known {
+            return Some(volume.clone());
+        }
+        let (number, name) = (0..MAX_CANDIDATES)
+            .map(|_| NEXT_NUMBER.fetch_add(1, Relaxed))
+            .map(|number| (number, volume::lock_name(&session.config.client_id, number)))
+            .find(|(_, name)| is_beside_lock(name))?;
+        let name = Arc::<str>::from(name);
+        // In a task, so that an impatient caller leaves the lease to the next one.
+        let task = (session.runtime).spawn(acquire(session.clone(), name.clone(), lease));
+        volumes.push(Volume {
+            number,
+            name,
+            lease,
+            requested_at: Instant::now(),
+            hold: task.map(Result::unwrap_or_default).boxed().shared(),
+        });
+        volumes.last().cloned()
+    }
+}
+
+impl Volume {
+    fn is_over(&self) -> bool {
+        match self.hold.peek() {
+            Some(Some(hold)) => !hold.ticket.is_held(),
+            Some(None) => self.requested_at.elapsed() > RETRY_INTERVAL,
+            None => false,
+        }
+    }
+}
+
+async fn acquire(session: Arc<Session>, name: Arc<str>, lease: Duration) -> Option<Arc<Hold>> {
+    let ticket = session.register(name, Kind::Exclusive, 1, None, lease);
+    ticket.set_cache_role(CacheRole::Volume);
+    Hold::new(session, ticket).attempt().await.map(Arc::new)
+}

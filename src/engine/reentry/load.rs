@@ -1,0 +1,71 @@
+//! What a cache's load is waiting for. The cache uses it to break cycles that involve loads.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::sync::MutexExt;
+
+/// A running load. It is part of the call path, so callees record their waits here.
+pub struct Load {
+    /// Identifies the cache.
+    pub cache: usize,
+    /// The name of the value's lock.
+    pub name: Arc<str>,
+    waits: Mutex<Vec<Weak<LoadWait>>>,
+}
+
+/// A wait within one or more loads, which lasts until this is dropped.
+pub struct LoadWait {
+    awaited: Awaited,
+    since: Instant,
+}
+
+pub enum Awaited {
+    Lock(String),
+    OtherLoad,
+}
+
+impl Load {
+    pub fn new(cache: usize, name: Arc<str>) -> Arc<Self> {
+        Arc::new(Self {
+            cache,
+            name,
+            waits: Mutex::default(),
+        })
+    }
+
+    /// Returns whether the load waits for any lock or other load.
+    pub fn is_waiting(&self) -> bool {
+        let waits = self.waits.lock_unpoisoned();
+        waits.iter().any(|wait| wait.strong_count() > 0)
+    }
+
+    /// Returns a lock that the load has been waiting for since at least `limit` ago.
+    pub fn lock_awaited_for(&self, limit: Duration) -> Option<String> {
+        let waits = self.waits.lock_unpoisoned();
+        let mut waits = waits.iter().filter_map(Weak::upgrade);
+        waits.find_map(|wait| match &wait.awaited {
+            Awaited::Lock(name) if wait.since.elapsed() >= limit => Some(name.clone()),
+            _ => None,
+        })
+    }
+
+    pub(super) fn add_wait(&self, wait: &Arc<LoadWait>) {
+        let mut waits = self.waits.lock_unpoisoned();
+        if waits.len() == waits.capacity() {
+            waits.retain(|wait| wait.strong_count() > 0);
+        }
+        waits.push(Arc::downgrade(wait));
+    }
+}
+
+impl LoadWait {
+    pub(super) fn new(awaited: Awaited) -> Arc<Self> {
+        Arc::new(Self {
+            awaited,
+            since: Instant::now(),
+        })
+    }
+}

@@ -1,0 +1,211 @@
+//! The writer's side of volume leases: revoking the cache entries of a client that has crashed.
+//!
+//! A covered hold has a long lease, but its client trusts it only while it holds the volume lease
+//! that the ticket names. So when a writer stays at the head of a queue, its client lists the
+//! holders, and revokes those whose volume lease is free. No volume lease is acquired twice, so it
+//! does not matter how late the revocation arrives.
+//!
+//! This runs in the background, so a writer that gives up early still clears the way for its retry.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Session;
+use super::ticket::Ticket;
+use crate::protocol::volume::CoveredHold;
+use crate::protocol::{Feature, Kind, Operation, Reply, Request, Result};
+use crate::sync::MutexExt;
+
+/// How long a write lock waits before the first check. A live cache releases sooner.
+const FIRST_CHECK: Duration = Duration::from_millis(20);
+
+/// How often a blocked writer checks. Other locks rarely wait for a cache, and start this late.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval once no covered hold is left. None is granted while a ticket is queued, so this
+/// only matters if the backend has dropped the ticket in between.
+const CLEAR_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// More covered holds than this are probably still being released, and get [`RELEASE_TIME`].
+const FEW_HOLDS: usize = 8;
+const RELEASE_TIME: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Revoker {
+    state: Mutex<State>,
+    rescheduled: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    blocked: BTreeMap<Arc<str>, Blocked>,
+    /// When the task looks at `blocked` next. `None` if it is not running.
+    next_pass: Option<Instant>,
+}
+
+struct Blocked {
+    /// The latest ticket of this client that found the lock held.
+    ticket: Arc<Ticket>,
+    check_at: Instant,
+}
+
+impl Blocked {
+    fn was_granted(&self) -> bool {
+        self.ticket.last_token.load(Relaxed) > 0 && !self.ticket.is_waiting()
+    }
+}
+
+impl Session {
+    /// Schedules a check of the holders, if `reply` shows that caches may be all that is in the way.
+    pub(in crate::engine) fn on_not_granted(self: &Arc<Self>, ticket: &Arc<Ticket>, reply: Reply) {
+        let delay = match (ticket.request.kind, reply) {
+            (Kind::Write, Reply::Queued { position: 0 }) => FIRST_CHECK,
+            (Kind::Exclusive | Kind::Fair, Reply::Queued { position: 0 })
+            | (Kind::Write, Reply::Busy) => check_interval(ticket),
+            _ => return,
+        };
+        let capabilities = self.capabilities();
+        let shares_locks_with_caches =
+            capabilities.supports(Feature::ContentionEvents) || self.backend.needs_polling();
+        if !shares_locks_with_caches || !capabilities.supports(Feature::PerLockLeases) {
+            return;
+        }
+
+        let mut check_at = Instant::now() + delay;
+        let mut state = self.revoker.state.lock_unpoisoned();
+        match state.blocked.get(&ticket.request.lock) {
+            Some(known) if Arc::ptr_eq(&known.ticket, ticket) => return,
+            // A series of short waits must not postpone the check forever.
+            Some(known) if !known.was_granted() => check_at = check_at.min(known.check_at),
+            _ => {}
+        }
+        let (name, ticket) = (ticket.request.lock.clone(), ticket.clone());
+        state.blocked.insert(name, Blocked { ticket, check_at });
+        let next_pass = state.next_pass;
+        if next_pass.is_some_and(|next_pass| next_pass <= check_at) {
+            return;
+        }
+        state.next_pass = Some(check_at);
+        drop(state);
+        match next_pass {
+            Some(_) => self.revoker.rescheduled.notify_one(),
+            None => drop((self.runtime).spawn(run(Arc::downgrade(self), self.revoker.clone()))),
+        }
+    }
+}
+
+/// Starts the checks that are due, for as long as any lock is blocked.
+async fn run(session: Weak<Session>, revoker: Arc<Revoker>) {
+    loop {
+        let Some(next_pass) = revoker.state.lock_unpoisoned().next_pass else {
+            return;
+        };
+        if (timeout_at(next_pass, revoker.rescheduled.notified()).await).is_ok() {
+            continue;
+        }
+        let Some(session) = session.upgrade() else {
+            return;
+        };
+        let (due, has_more) = revoker.pass();
+        for ticket in due {
+            tokio::spawn(check(session.clone(), ticket));
+        }
+        if !has_more {
+            return;
+        }
+    }
+}
+
+impl Revoker {
+    /// Returns the tickets whose check is due, and whether another pass is scheduled.
+    fn pass(&self) -> (Vec<Arc<Ticket>>, bool) {
+        let (now, mut due) = (Instant::now(), Vec::new());
+        let mut state = self.state.lock_unpoisoned();
+        let mut next_pass = now + CHECK_INTERVAL / 4;
+        state.blocked.retain(|_, blocked| {
+            if blocked.was_granted() {
+                return false;
+            }
+            if blocked.check_at <= now {
+                due.push(blocked.ticket.clone());
+                blocked.check_at = now + CLEAR_CHECK_INTERVAL;
+            }
+            next_pass = next_pass.min(blocked.check_at);
+            blocked.check_at <= now + CHECK_INTERVAL || !blocked.ticket.is_ended()
+        });
+        let has_more = !state.blocked.is_empty();
+        state.next_pass = has_more.then(|| next_pass.max(now + FIRST_CHECK));
+        (due, has_more)
+    }
+}
+
+fn check_interval(ticket: &Ticket) -> Duration {
+    CHECK_INTERVAL.min(ticket.request.lease / 4)
+}
+
+async fn check(session: Arc<Session>, ticket: Arc<Ticket>) {
+    let (lock, started) = (&ticket.request.lock, Instant::now());
+    if session.ensure_open().is_err() || revoke_uncovered(&session, lock).await == Ok(true) {
+        return;
+    }
+    let mut state = session.revoker.state.lock_unpoisoned();
+    if let Some(blocked) = state.blocked.get_mut(lock)
+        && !blocked.ticket.is_ended()
+    {
+        blocked.check_at = blocked.check_at.min(started + check_interval(&ticket));
+    }
+}
+
+/// Revokes the holds whose volume lease has ended. Returns whether no covered hold is left.
+async fn revoke_uncovered(session: &Arc<Session>, lock: &str) -> Result<bool> {
+    let mut holds = covered_holds(session, lock).await?;
+    if holds.len() > FEW_HOLDS {
+        sleep(RELEASE_TIME).await;
+        holds = covered_holds(session, lock).await?;
+    }
+    let revocations = holds.iter().map(async |Hold { ticket, volume }| {
+        let request = Request::for_ticket(lock, ticket);
+        has_ended(session, volume).await
+            && (session.backend.call(Operation::Revoke, &request).await).is_ok()
+    });
+    Ok(!join_all(revocations).await.contains(&false))
+}
+
+struct Hold {
+    ticket: String,
+    volume: String,
+}
+
+async fn covered_holds(session: &Session, lock: &str) -> Result<Vec<Hold>> {
+    let info = session.backend.inspect_one(lock).await?;
+    let holders = info.into_iter().flat_map(|info| info.holders);
+    let holds = holders.filter_map(|holder| {
+        Some(Hold {
+            volume: CoveredHold::parse(lock, &holder.ticket)?.volume,
+            ticket: holder.ticket,
+        })
+    });
+    Ok(holds.collect())
+}
+
+/// Only a grant proves that a lock is free: a listing can omit one whose cluster slot is migrating.
+async fn has_ended(session: &Arc<Session>, volume: &str) -> bool {
+    let lease = session.config.lease;
+    let probe = session.register_with(|id| Request::new(volume.into(), id, Kind::Read, 1, lease));
+    let reply = match session.send(session.backend.call(Operation::TryAcquire, &probe.request)) {
+        Ok(reply) => reply.await.ok(),
+        Err(_) => None,
+    };
+    if reply == Some(Reply::Busy) {
+        session.unregister(&probe);
+    } else {
+        session.release(&probe);
+    }
+    matches!(reply, Some(Reply::Granted(_)))
+}

@@ -1,0 +1,43 @@
+//! The error that the callers of one load share.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::error::LockError;
+
+/// An error returned by [`Cache::get_with`](crate::Cache::get_with). `E` is the load's error.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LoadError<E> {
+    /// The load failed. All callers that shared it receive the same error.
+    Load(Arc<E>),
+    /// The read lock could not be acquired or kept.
+    Lock(LockError),
+}
+
+impl<E> From<LockError> for LoadError<E> {
+    fn from(error: LockError) -> Self {
+        Self::Lock(error)
+    }
+}
+
+impl<E> Clone for LoadError<E> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Load(error) => Self::Load(error.clone()),
+            Self::Lock(error) => Self::Lock(error.clone()),
+        }
+    }
+}
+
+impl<E: fmt::Display> fmt::Display for LoadError<E> {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::Load(error) => error.fmt(f),
+            Self::Lock(error) => error.fmt(f),
+        }
+    }
+}
+
+/// `E` need not implement `Error`, which `anyhow::Error` and `Box<dyn Error>` do not.
+impl<E: fmt::Debug + fmt::Display> Error for LoadError<E> {}

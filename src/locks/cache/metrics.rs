@@ -1,0 +1,74 @@
+//! A cache's counters. Without the `metrics` feature, they do nothing.
+
+use std::sync::Arc;
+
+/// Why an entry was removed.
+#[derive(Clone, Copy)]
+pub enum Removal {
+    Write,
+    Lost,
+    MaxAge,
+    Manual,
+    Evicted,
+}
+
+/// The counters are registered once, so that a hit does not search the recorder.
+pub struct Metrics {
+    #[cfg(feature = "metrics")]
+    counters: Counters,
+}
+
+#[cfg(feature = "metrics")]
+struct Counters {
+    hits: metrics::Counter,
+    misses: metrics::Counter,
+    /// Indexed by [`Removal`].
+    invalidations: [metrics::Counter; 5],
+}
+
+#[cfg(feature = "metrics")]
+impl Metrics {
+    pub fn new(cache: &Arc<str>) -> Self {
+        use metrics::{counter, describe_counter};
+
+        const HITS: &str = "lockwright_cache_hits_total";
+        const MISSES: &str = "lockwright_cache_misses_total";
+        const INVALIDATIONS: &str = "lockwright_cache_invalidations_total";
+        describe_counter!(HITS, "Lookups that were served from memory");
+        describe_counter!(MISSES, "Lookups that found no valid value");
+        describe_counter!(INVALIDATIONS, "Cached values that were removed, by reason");
+        let invalidations = ["write", "lost", "max_age", "manual", "evicted"]
+            .map(|reason| counter!(INVALIDATIONS, "cache" => cache.clone(), "reason" => reason));
+        let counters = Counters {
+            hits: counter!(HITS, "cache" => cache.clone()),
+            misses: counter!(MISSES, "cache" => cache.clone()),
+            invalidations,
+        };
+        Self { counters }
+    }
+
+    pub fn hit(&self) {
+        self.counters.hits.increment(1);
+    }
+
+    pub fn miss(&self) {
+        self.counters.misses.increment(1);
+    }
+
+    pub fn removed(&self, reason: Removal) {
+        self.counters.invalidations[reason as usize].increment(1);
+    }
+}
+
+#[cfg(not(feature = "metrics"))]
+impl Metrics {
+    pub fn new(_cache: &Arc<str>) -> Self {
+        Self {}
+    }
+
+    pub fn hit(&self) {}
+
+    pub fn miss(&self) {}
+
+    pub fn removed(&self, _reason: Removal) {}
+}

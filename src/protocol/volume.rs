@@ -1,0 +1,85 @@
+//! The names that tie a cache entry's hold to its volume lease.
+//!
+//! A volume lease is an ordinary exclusive lock, `lockwright:volume:<client>:<number>`. The ticket
+//! of a hold that it covers ends in `.c<length of the cache's name>v<number>`, where other tickets
+//! have a task ID. Backends know nothing of either.
+
+use std::time::Duration;
+
+/// Starts the name of every volume lease.
+pub const PREFIX: &str = "lockwright:volume:";
+
+/// The lease of a covered hold. It only matters to writers that know nothing of volume leases.
+pub const COVERED_LEASE: Duration = Duration::from_secs(10 * 60);
+
+/// A read hold that its client trusts only while it also holds a volume lease.
+#[derive(PartialEq, Eq, Debug)]
+pub struct CoveredHold<'a> {
+    /// The name of the cache, with which the lock's name starts.
+    pub cache: &'a str,
+    /// The name of the volume lease.
+    pub volume: String,
+}
+
+impl<'a> CoveredHold<'a> {
+    /// Returns `None` for any other ticket.
+    pub fn parse(lock: &'a str, ticket: &str) -> Option<Self> {
+        let (client, attempt) = ticket.rsplit_once(':')?;
+        let (cache_length, number) = attempt
+            .split_once('.')?
+            .1
+            .strip_prefix('c')?
+            .split_once('v')?;
+        // A kept hold outlives its client on purpose.
+        if client.ends_with("/kept") {
+            return None;
+        }
+        Some(Self {
+            cache: lock.get(..cache_length.parse().ok()?)?,
+            volume: lock_name(client, number.parse().ok()?),
+        })
+    }
+}
+
+pub fn lock_name(client: &str, number: u64) -> String {
+    format!("{PREFIX}{client}:{number}")
+}
+
+/// Turns a new ticket into that of a hold which the client's volume lease `number` covers.
+pub fn covered_ticket(ticket: &str, cache: &str, number: u64) -> String {
+    let (client, attempt) = ticket.rsplit_once(':').unwrap_or_default();
+    let (sequence, _task) = attempt.split_once('.').unwrap_or((attempt, ""));
+    format!("{client}:{sequence}.c{}v{number}", cache.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn covered_ticket_names_its_cache_and_volume() {
+        for ticket in ["web.eu-1f:17", "web.eu-1f:17.4"] {
+            let ticket = covered_ticket(ticket, "größe", 3);
+            assert_eq!(ticket, "web.eu-1f:17.c7v3");
+            let expected = CoveredHold {
+                cache: "größe",
+                volume: "lockwright:volume:web.eu-1f:3".into(),
+            };
+            assert_eq!(CoveredHold::parse("größe:a", &ticket), Some(expected));
+        }
+    }
+
+    #[test]
+    fn other_tickets_are_not_covered() {
+        for ticket in [
+            "a.c1v2:17",
+            "a:17.4",
+            "a:17..c1v2",
+            "a/kept:17.c1v2",
+            "a:17.c9v2",
+            "a:17.c1v",
+        ] {
+            assert_eq!(CoveredHold::parse("c:key", ticket), None, "{ticket}");
+        }
+    }
+}
