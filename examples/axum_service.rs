@@ -1,6 +1,7 @@
 //! An axum service that uses all three locks, with a health check and graceful shutdown.
 //!
-//! Start several instances against one Redis. The `cli` feature provides axum.
+//! Start several instances against one Redis, even before Redis itself: they answer 503 until it
+//! appears. The `cli` feature provides axum.
 //!
 //! ```sh
 //! PORT=3000 cargo run --features cli --example axum_service -- --url redis://127.0.0.1
@@ -9,6 +10,7 @@
 //! curl -X PUT --json 80 localhost:3000/prices/boots   # write lock
 //! curl localhost:3000/prices/boots                    # cached under a read lock
 //! curl localhost:3000/health
+//! cargo test --features cli --example axum_service    # the failure branches, without Redis
 //! ```
 //!
 //! Fenced values stand in for a database.
@@ -37,6 +39,13 @@ struct App {
 }
 
 impl App {
+    fn new(client: &Client) -> Self {
+        Self {
+            client: client.clone(),
+            prices: client.cache("prices", 10_000),
+        }
+    }
+
     async fn load(&self, key: &str) -> ApiResult<Option<u64>> {
         let value = self.client.fenced(key).get().await?;
         value
@@ -171,17 +180,13 @@ fn shutdown_signal() -> Result<impl Future<Output = ()>> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let client = Client::connect(support::url()).await?;
-    let app = App {
-        client: client.clone(),
-        prices: client.cache("prices", 10_000),
-    };
+    let client = Client::connect(support::url()).lazy()?;
     let router = Router::new()
         .route("/accounts/{account}", get(get_balance).post(deposit))
         .route("/invoices", post(create_invoice))
         .route("/prices/{item}", get(get_price).put(set_price))
         .route("/health", get(health))
-        .with_state(app);
+        .with_state(App::new(&client));
 
     let port = std::env::var("PORT").unwrap_or_else(|_| "3000".into());
     let listener = TcpListener::bind(format!("127.0.0.1:{port}"))
@@ -196,4 +201,73 @@ async fn main() -> Result<()> {
     // Close only after draining: closing releases the locks of requests that are still running.
     client.close().await;
     Ok(served?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn connect(url: &str) -> Result<App> {
+        Ok(App::new(&Client::connect(url).await?))
+    }
+
+    async fn deposit_status(app: &App) -> StatusCode {
+        let response = deposit(State(app.clone()), Path("anna".into()), Json(50)).await;
+        response.into_response().status()
+    }
+
+    async fn health_status(app: &App) -> StatusCode {
+        health(State(app.clone())).await.into_response().status()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_503_during_an_outage_and_recovers() -> Result<()> {
+        let app = connect("memory://").await?;
+        let faults = app.client.faults()?;
+
+        faults.start_outage();
+        assert_eq!(health_status(&app).await, 503);
+        assert_eq!(deposit_status(&app).await, 503);
+        let price = get_price(State(app.clone()), Path("boots".into())).await;
+        assert_eq!(price.into_response().status(), 503);
+
+        faults.end_outage();
+        assert_eq!(health_status(&app).await, 200);
+        assert_eq!(deposit_status(&app).await, 200);
+        assert_eq!(app.balance("anna").await?, 50);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_503_while_another_instance_holds_the_lock() -> Result<()> {
+        let app = connect("memory://busy").await?;
+        let other = connect("memory://busy").await?;
+        let _guard = other.account_lock("anna").await?;
+        assert_eq!(deposit_status(&app).await, 503);
+        Ok(())
+    }
+
+    /// The deposit may have been stored, so the caller must not simply retry.
+    #[tokio::test(start_paused = true)]
+    async fn answers_500_if_the_lock_is_lost() -> Result<()> {
+        let app = connect("memory://").await?;
+        let faults = app.client.faults()?;
+        let lose_lock = async {
+            while !faults.lose_lock("account:anna") {
+                tokio::task::yield_now().await;
+            }
+        };
+        let (status, ()) = tokio::join!(biased; deposit_status(&app), lose_lock);
+        assert_eq!(status, 500);
+        assert_eq!(deposit_status(&app).await, 200);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_500_for_a_corrupt_value() -> Result<()> {
+        let app = connect("memory://").await?;
+        app.client.fenced("account:anna").set(1, "fifty").await?;
+        assert_eq!(deposit_status(&app).await, 500);
+        Ok(())
+    }
 }

@@ -105,7 +105,7 @@ mod protocol;
 mod runtime;
 mod sync;
 mod telemetry;
-#[cfg(all(feature = "tls", feature = "network"))]
+#[cfg(all(feature = "any-tls", feature = "network"))]
 mod tls;
 mod url;
 
@@ -135,10 +135,11 @@ mod manual {
     struct Testing;
 }
 
+pub use backend::Credentials;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use client::cli_support;
-pub use client::{Client, Config, Connect};
+pub use client::{Client, Config, Connect, Faults};
 pub use error::{ConnectError, LockError, LossReason, Lost, WithError};
 pub use locks::{
     Cache, Cached, CallPath, Detached, Election, Fenced, Guard, Held, Leader, LoadError, Lock,

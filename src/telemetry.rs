@@ -3,14 +3,21 @@
 //! Names, targets, fields and label values are public API. Owners and credentials never appear.
 
 use std::fmt::Display;
+use std::mem;
+use std::sync::Mutex;
 use std::time::Duration;
 #[cfg(feature = "metrics")]
 use std::time::Instant;
 
 use tracing::field::Empty;
-use tracing::{Span, debug_span, warn};
+use tracing::span::Entered;
+use tracing::{Span, debug_span, info, warn};
 
 use crate::error::LossReason;
+use crate::sync::MutexExt;
+
+/// The shortest time between two warnings about failed renewals, or about failed releases.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Registers the metrics. Counters start at zero, so that Prometheus sees their first increase.
 #[cfg(feature = "metrics")]
@@ -98,7 +105,7 @@ impl Drop for WaitSpan {
 
 /// Records the lifetime of a guard.
 pub struct HoldSpan {
-    _span: Span,
+    span: Span,
     #[cfg(feature = "metrics")]
     started: Instant,
 }
@@ -106,10 +113,15 @@ pub struct HoldSpan {
 impl HoldSpan {
     pub fn new(lock: &str, token: i64) -> Self {
         Self {
-            _span: debug_span!("hold", lock, token),
+            span: debug_span!("hold", lock, token),
             #[cfg(feature = "metrics")]
             started: Instant::now(),
         }
+    }
+
+    /// Adds the lock and the token to the application's events.
+    pub fn enter(&self) -> Entered<'_> {
+        self.span.enter()
     }
 }
 
@@ -127,14 +139,133 @@ pub fn lock_lost(lock: &str, token: i64, reason: LossReason) {
     metrics::counter!("lockwright_lost_total", "reason" => reason).increment(1);
 }
 
-pub fn renewal_failed(lock: &str, failure: &impl Display) {
-    warn!(lock, %failure, "lease renewal failed; retrying");
-    #[cfg(feature = "metrics")]
-    metrics::counter!("lockwright_late_renewals_total").increment(1);
+/// Aggregates one client's failed renewals and releases, which an outage causes for every hold.
+#[derive(Default)]
+pub struct FailureLog {
+    renewals: Mutex<Failures>,
+    releases: Mutex<Failures>,
 }
 
-pub fn release_failed(lock: &str, failure: &impl Display) {
-    warn!(lock, %failure, "lock release failed; retrying until the lease ends");
+#[derive(Default)]
+struct Failures {
+    logged_at: Option<tokio::time::Instant>,
+    unlogged: Option<Summary>,
+}
+
+/// The first of `count` failures.
+struct Summary {
+    lock: String,
+    failure: String,
+    count: u64,
+}
+
+impl FailureLog {
+    pub fn renewal_failed(&self, lock: &str, failure: &impl Display) {
+        #[cfg(feature = "metrics")]
+        metrics::counter!("lockwright_late_renewals_total").increment(1);
+        self.renewals.lock_unpoisoned().add(lock, failure);
+        self.flush();
+    }
+
+    pub fn release_failed(&self, lock: &str, failure: &impl Display) {
+        self.releases.lock_unpoisoned().add(lock, failure);
+        self.flush();
+    }
+
+    /// Logs the summaries that are due. The watchdog calls this, so that the last one appears too.
+    pub fn flush(&self) {
+        let renewals = self.renewals.lock_unpoisoned().take_due();
+        if let Some(summary) = renewals {
+            let (lock, failure, count) = (&*summary.lock, &summary.failure, summary.count);
+            warn!(lock, %failure, count, "lease renewal failed; retrying");
+        }
+        let releases = self.releases.lock_unpoisoned().take_due();
+        if let Some(summary) = releases {
+            let (lock, failure, count) = (&*summary.lock, &summary.failure, summary.count);
+            warn!(lock, %failure, count, "lock release failed; retrying until the lease ends");
+        }
+    }
+}
+
+impl Failures {
+    fn add(&mut self, lock: &str, failure: &impl Display) {
+        let summary = self.unlogged.get_or_insert_with(|| Summary {
+            lock: lock.to_owned(),
+            failure: failure.to_string(),
+            count: 0,
+        });
+        summary.count += 1;
+    }
+
+    fn take_due(&mut self) -> Option<Summary> {
+        let is_due = |_: &mut _| (self.logged_at).is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        let summary = self.unlogged.take_if(is_due)?;
+        self.logged_at = Some(tokio::time::Instant::now());
+        Some(summary)
+    }
+}
+
+/// Logs each change of a connection's state once, however many attempts an outage takes.
+#[derive(Default)]
+pub struct ConnectionLog(Mutex<LinkState>);
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum LinkState {
+    #[default]
+    New,
+    Connected,
+    Down,
+    Refused,
+}
+
+impl ConnectionLog {
+    const TARGET: &str = "lockwright::connection";
+
+    pub fn connected(&self, server: &impl Display) {
+        let previous = mem::replace(&mut *self.0.lock_unpoisoned(), LinkState::Connected);
+        if matches!(previous, LinkState::Down | LinkState::Refused) {
+            info!(target: ConnectionLog::TARGET, %server, "connected to the lock backend");
+        }
+    }
+
+    pub fn disconnected(&self, failure: &impl Display) {
+        if self.change(&[LinkState::Connected], LinkState::Down) {
+            warn!(target: ConnectionLog::TARGET, %failure, "lost the connection to the lock backend; reconnecting");
+        }
+    }
+
+    /// Reports a refusal, except before the first connection: then the caller gets the error.
+    pub fn reconnect_refused(&self, failure: &impl Display) {
+        if *self.0.lock_unpoisoned() != LinkState::New {
+            self.refused(failure);
+        }
+    }
+
+    /// Reports that the first connection is overdue.
+    pub fn unreachable(&self, failure: &impl Display) {
+        if self.change(&[LinkState::New], LinkState::Down) {
+            warn!(target: ConnectionLog::TARGET, %failure, "cannot connect to the lock backend; retrying");
+        }
+    }
+
+    pub fn refused(&self, failure: &impl Display) {
+        if self.change(&[LinkState::New, LinkState::Down], LinkState::Refused) {
+            warn!(target: ConnectionLog::TARGET, %failure, "the lock backend refuses the client; retrying");
+        }
+    }
+
+    fn change(&self, from: &[LinkState], to: LinkState) -> bool {
+        let mut state = self.0.lock_unpoisoned();
+        let applies = from.contains(&state);
+        if applies {
+            *state = to;
+        }
+        applies
+    }
+}
+
+pub fn refresh_failed(server: &impl Display, failure: &impl Display) {
+    warn!(target: ConnectionLog::TARGET, %server, %failure, "cannot refresh the credentials; retrying");
 }
 
 /// Why a wait may never end.

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use tokio_rustls::rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
@@ -32,6 +32,8 @@ pub struct TlsOptions {
     pub skips_verification: bool,
     /// Verifies only the certificate chain, as the `verify-ca` mode of SQL databases does.
     pub skips_name_check: bool,
+    /// The application's configuration, which replaces all of the above but `server_name`.
+    custom: Option<Arc<ClientConfig>>,
 }
 
 impl TlsOptions {
@@ -45,6 +47,7 @@ impl TlsOptions {
             ip_aliases: Vec::new(),
             skips_verification: take_skip_verify(url)?,
             skips_name_check: false,
+            custom: url.tls_config.take(),
         };
         if let Some(name) = options.server_name.as_deref()
             && ServerName::try_from(name).is_err()
@@ -86,9 +89,10 @@ impl TlsOptions {
     /// Builds the configuration for one connection. The files are read every time, so that a
     /// reconnect picks up rotated certificates.
     pub fn client_config(&self) -> Result<ClientConfig, ConnectError> {
-        // Choose the provider explicitly: the default panics if an application links two of them.
-        #[allow(deprecated, reason = "ring needs only a C compiler to build")]
-        let provider = Arc::new(ring::default_provider());
+        if let Some(custom) = &self.custom {
+            return self.adapt(custom);
+        }
+        let provider = crypto_provider();
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| ConnectError::invalid(format!("cannot configure TLS: {error}")))?;
@@ -117,6 +121,27 @@ impl TlsOptions {
             )),
         }
     }
+
+    fn adapt(&self, custom: &ClientConfig) -> Result<ClientConfig, ConnectError> {
+        let paths = [&self.ca_path, &self.cert_path, &self.key_path];
+        if self.skips_verification || paths.iter().any(|path| path.is_some()) {
+            return Err(ConnectError::invalid(
+                "`tls_config` contradicts the URL's certificate options (remove one of them)",
+            ));
+        }
+        let mut config = custom.clone();
+        // A configuration that is shared with an HTTP client offers protocols that servers reject.
+        config.alpn_protocols.clear();
+        Ok(config)
+    }
+}
+
+/// Returns the process's default provider, or else the one that the Cargo feature names. rustls's
+/// own choice panics if an application links two providers.
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    #[allow(deprecated, reason = "ring needs only a C compiler to build")]
+    let built_in = crypto::ring::default_provider;
+    (CryptoProvider::get_default().cloned()).unwrap_or_else(|| Arc::new(built_in()))
 }
 
 /// Consumes `skip_verify`, or else its redis-py spelling.

@@ -92,6 +92,7 @@ async fn invalid_url_or_option() {
         "redis://HOST?protocol=sesame",
         "redis-sentinel://HOST/main#sesame",
         "redis://:a/sesame@HOST",
+        "redis://HOST # sesame",
         "redis://HOST?sesame",
         "redis://HOST?lease=1",
         "redis://HOST?lease=sesame",

@@ -17,6 +17,7 @@
 //!
 //! Start with `memory`, which states the locking rules in plain Rust.
 
+mod credentials;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod ephemeral;
 #[cfg(feature = "etcd")]
@@ -42,6 +43,7 @@ mod redlock;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
+pub use credentials::{Credentials, Fetch, PasswordSource, Provider};
 pub use options::BackendOptions;
 
 use crate::error::ConnectError;

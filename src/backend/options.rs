@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::credentials::PasswordSource;
 use crate::error::ConnectError;
-use crate::url::Password;
 
 /// The validated options that all backends share.
 #[derive(Clone)]
@@ -13,9 +13,11 @@ pub struct BackendOptions {
     pub client_id: String,
     pub lease: Duration,
     /// The builder's password provider, or else the URL's password.
-    pub password: Option<Password>,
+    pub password: Option<PasswordSource>,
     /// See [`Connect::replicas`](crate::Connect::replicas).
     pub replicas: u8,
+    /// Whether a request fails as soon as a connection is refused, without waiting for a reconnect.
+    pub fails_fast: bool,
 }
 
 #[cfg(test)]
@@ -25,8 +27,9 @@ impl BackendOptions {
             namespace: "lw".to_owned(),
             client_id: client_id.to_owned(),
             lease: Duration::from_secs(5),
-            password: url.password.clone(),
+            password: url.password.clone().map(PasswordSource::Url),
             replicas: 0,
+            fails_fast: false,
         }
     }
 }

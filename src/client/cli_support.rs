@@ -4,10 +4,20 @@ pub use crate::duration::{EXPECTED as EXPECTED_DURATION, parse as parse_duration
 pub use crate::protocol::{Check, Feature};
 pub use crate::url::clean as clean_url;
 
-use super::Client;
+use super::{Client, Connect};
 use crate::error::LockError;
 use crate::locks::Guard;
 use crate::protocol::{Operation, Reply};
+
+/// Makes a refused connection an error at once, instead of retrying it.
+pub fn fail_fast(mut connect: Connect) -> Connect {
+    connect.fails_fast = true;
+    connect
+}
+
+pub fn lease(client: &Client) -> std::time::Duration {
+    client.session().config.lease
+}
 
 pub fn backend_name(client: &Client) -> &'static str {
     client.session().capabilities().name

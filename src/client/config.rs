@@ -29,6 +29,10 @@ use super::connect::Connect;
 pub struct Config {
     /// The backend's URL. It may contain a password, so `Debug` omits it; `Serialize` does not.
     pub url: String,
+    /// Overrides the URL's password, and needs no percent-encoding. `Debug` omits it; `Serialize`
+    /// does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
     /// See [`Connect::lease`].
     #[serde(default, deserialize_with = "crate::duration::deserialize")]
     #[serde(serialize_with = "humantime_serde::serialize")]
@@ -53,6 +57,7 @@ impl Config {
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: url.into(),
+            password: None,
             lease: None,
             unavailable_after: None,
             namespace: None,
@@ -65,6 +70,10 @@ impl Config {
     /// Returns a builder with these settings, which validates them and connects when awaited.
     pub fn connect(&self) -> Connect {
         let mut connect = Connect::new(self.url.clone());
+        // An empty value is what a template leaves for a variable that is not set.
+        if let Some(password) = self.password.clone().filter(|it| !it.is_empty()) {
+            connect = connect.password(move || password.clone());
+        }
         if let Some(length) = self.lease {
             connect = connect.lease(length);
         }

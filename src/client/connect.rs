@@ -1,17 +1,19 @@
 //! The [`Connect`] builder, and the validation of its options.
 
+use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use uuid::Uuid;
 
 use super::Client;
-use crate::backend::BackendOptions;
+use crate::backend::{BackendOptions, Credentials, Fetch, PasswordSource, Provider};
 use crate::engine::{IdlePolicy, LockTable, OpenStandby, Session, SessionConfig};
 use crate::error::ConnectError;
-use crate::protocol::{Backend, Event, Feature, MAX_LEASE, MIN_LEASE, TicketInfo};
+use crate::protocol::{Backend, BackendError, Event, Feature, MAX_LEASE, MIN_LEASE, TicketInfo};
 use crate::url::{BackendKind, Password, Url};
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(30);
@@ -97,10 +99,22 @@ pub struct Connect {
     lease: Option<Duration>,
     namespace: Option<String>,
     name: Option<String>,
-    password: Option<Password>,
+    password: Option<PasswordSetting>,
+    #[cfg(feature = "any-tls")]
+    tls_config: Option<Arc<tokio_rustls::rustls::ClientConfig>>,
+    /// The settings were imported from a client whose certificates could not be read.
+    #[cfg_attr(not(feature = "any-tls"), allow(dead_code))]
+    needs_tls_config: bool,
     unavailable_after: Option<Duration>,
     replicas: Option<u8>,
     idle_policy: IdlePolicy,
+    /// Whether a refused connection ends the handshake.
+    pub(super) fails_fast: bool,
+}
+
+enum PasswordSetting {
+    Function(Password),
+    Provider(Fetch),
 }
 
 /// The builder's options, merged with those of the URL and validated.
@@ -120,6 +134,10 @@ impl Connect {
             namespace: None,
             name: None,
             password: None,
+            #[cfg(feature = "any-tls")]
+            tls_config: None,
+            needs_tls_config: false,
+            fails_fast: false,
             unavailable_after: None,
             replicas: None,
             idle_policy: IdlePolicy::Release,
@@ -154,10 +172,11 @@ impl Connect {
         self
     }
 
-    /// Sets a provider for a rotating password, such as an AWS IAM token or a Vault secret.
+    /// Sets a provider for a rotating password, such as a Vault secret.
     ///
     /// The provider overrides the URL's password. It is called for each new connection and must not
-    /// block, so fetch the next password in a separate task. The memory backend never calls it.
+    /// block. To fetch a password asynchronously, or to replace it on a live connection, use
+    /// [`credentials`](Self::credentials). The memory backend never calls it.
     ///
     /// # Examples
     ///
@@ -174,7 +193,66 @@ impl Connect {
     /// # }
     /// ```
     pub fn password(mut self, password: impl Fn() -> String + Send + Sync + 'static) -> Self {
-        self.password = Some(Arc::new(password));
+        self.password = Some(PasswordSetting::Function(Arc::new(password)));
+        self
+    }
+
+    /// Sets an asynchronous provider of short-lived credentials, such as ElastiCache IAM or
+    /// Microsoft Entra tokens. It replaces [`password`](Self::password) and the URL's password.
+    ///
+    /// The provider runs on the client's runtime, at most once a second, and is cancelled after 30
+    /// seconds. It is called for each new connection. While it fails or is slow, the previous
+    /// credentials are used until they expire; after that its error counts as an outage.
+    ///
+    /// On Redis it is also called after half of the [remaining lifetime](Credentials::expires_in),
+    /// or every five minutes if that is unknown, and the live connection is authenticated again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn fetch_token() -> std::io::Result<String> { Ok("token".into()) }
+    /// use lockwright::{Client, Credentials};
+    /// use std::time::Duration;
+    ///
+    /// let client = Client::connect("memory://") // or rediss://host
+    ///     .credentials(|| async {
+    ///         let credentials = Credentials::new(fetch_token().await?).user("shop");
+    ///         Ok::<_, std::io::Error>(credentials.expires_in(Duration::from_secs(900)))
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn credentials<F, E>(mut self, provider: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Credentials, E>> + Send + 'static,
+        E: Display + 'static,
+    {
+        let fetch = move || provider().map_err(|error| format!("{error:#}")).boxed();
+        self.password = Some(PasswordSetting::Provider(Arc::new(fetch)));
+        self
+    }
+
+    /// Uses the application's rustls 0.23 configuration instead of the URL options `ca`, `cert`,
+    /// `key` and `skip_verify`. Available with a TLS feature.
+    ///
+    /// The URL must have a TLS scheme, except on PostgreSQL, where this makes TLS mandatory. The
+    /// MySQL backend rejects it, because its driver configures rustls itself. The memory
+    /// backend ignores it.
+    #[cfg(feature = "any-tls")]
+    pub fn tls_config(
+        mut self,
+        config: impl Into<Arc<tokio_rustls::rustls::ClientConfig>>,
+    ) -> Self {
+        self.tls_config = Some(config.into());
+        self
+    }
+
+    #[allow(dead_code, reason = "only some combinations of features need it")]
+    pub(super) fn require_tls_config(mut self) -> Self {
+        self.needs_tls_config = true;
         self
     }
 
@@ -231,6 +309,37 @@ impl Connect {
         self
     }
 
+    /// Returns the client at once, and connects in the background, so that a service can start
+    /// while its backend is down.
+    ///
+    /// Until the client has connected, it behaves as in any outage: requests are retried, and fail
+    /// with [`LockError::Unavailable`](crate::LockError::Unavailable), or with
+    /// [`LockError::Refused`](crate::LockError::Refused) while the server rejects the client. It
+    /// never stops trying. [`Client::ping`] tells whether it is ready.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ConnectError::Invalid`] if the URL or an option is invalid, or outside a tokio
+    /// runtime, and [`ConnectError::Refused`] if the backend does not support an option.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = lockwright::Client::connect("memory://").lazy()?; // or redis://127.0.0.1
+    /// client.lock("order:42").await?.unlock().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "connect_lazy")]
+    pub fn lazy(self) -> Result<Client, ConnectError> {
+        let required = self.required_feature();
+        let client = self.open()?;
+        client.session().handshake_in_background(required);
+        Ok(client)
+    }
+
     /// Observes every handoff in the namespace and reports how long the new holder waited. Used by
     /// `lockwright dashboard`.
     #[doc(hidden)]
@@ -252,7 +361,30 @@ impl Connect {
     }
 
     async fn connect(self) -> Result<Client, ConnectError> {
-        let idle_policy = self.idle_policy;
+        let (required, fails_fast) = (self.required_feature(), self.fails_fast);
+        let client = self.open()?;
+        let session = client.session();
+        let stop_if_refused = |result: Result<(), BackendError>| match result {
+            Err(error) if fails_fast && error.is_connection_refused() => Ok(Err(error)),
+            result => result.map(Ok),
+        };
+        session
+            .with_retry(|_| session.ping().map(stop_if_refused))
+            .await??;
+        // The server may support less than its backend does in general.
+        if let Some(feature) = required {
+            session.capabilities().require(feature)?;
+        }
+        Ok(client)
+    }
+
+    fn required_feature(&self) -> Option<Feature> {
+        (self.idle_policy == IdlePolicy::Retain).then_some(Feature::ContentionEvents)
+    }
+
+    /// Validates the settings and starts the client's tasks, without waiting for the backend.
+    fn open(self) -> Result<Client, ConnectError> {
+        let (idle_policy, required) = (self.idle_policy, self.required_feature());
         let settings = self.resolve()?;
         let backend = settings
             .kind
@@ -270,17 +402,10 @@ impl Connect {
         if let Some(open) = standby {
             session.set_standby(open);
         }
-        let check_idle_policy = || match idle_policy {
-            IdlePolicy::Retain => session.capabilities().require(Feature::ContentionEvents),
-            IdlePolicy::Release => Ok(()),
-        };
-        check_idle_policy()?;
-        session.handshake().await?;
-        // The server may support less than its backend does in general.
-        check_idle_policy()?;
-        Ok(Client {
-            table: LockTable::new(session, idle_policy),
-        })
+        if let Some(feature) = required {
+            session.capabilities().require(feature)?;
+        }
+        Ok(Client::new(LockTable::new(session, idle_policy)))
     }
 
     fn resolve(self) -> Result<Settings, ConnectError> {
@@ -291,6 +416,15 @@ impl Connect {
         }
         let mut url = Url::parse(&self.url)?;
         let kind = BackendKind::from_scheme(&url.scheme)?;
+        #[cfg(feature = "any-tls")]
+        {
+            if self.needs_tls_config && self.tls_config.is_none() {
+                return Err(ConnectError::invalid(
+                    "cannot read the certificates of the Redis client (pass them with `tls_config`)",
+                ));
+            }
+            url.tls_config = self.tls_config.filter(|_| kind != BackendKind::Memory);
+        }
 
         // Consume each URL option even if it is overridden, or it would be rejected as unknown.
         let lease = self.lease.or(url.take_duration("lease")?);
@@ -305,7 +439,16 @@ impl Connect {
             lease: validate_lease(lease.unwrap_or(DEFAULT_LEASE))?,
             namespace: resolve_namespace(namespace, kind)?,
             client_id: new_client_id(&name.unwrap_or_else(default_client_name))?,
-            password: self.password.or_else(|| url.password.clone()),
+            password: match self.password {
+                Some(PasswordSetting::Function(function)) => {
+                    Some(PasswordSource::Function(function))
+                }
+                Some(PasswordSetting::Provider(fetch)) => {
+                    Some(PasswordSource::Provider(Provider::new(fetch)))
+                }
+                None => url.password.clone().map(PasswordSource::Url),
+            },
+            fails_fast: self.fails_fast,
             replicas: replicas.unwrap_or(0),
         };
         Ok(Settings {
@@ -318,14 +461,15 @@ impl Connect {
 }
 
 impl Settings {
-    /// Chooses how renewals reach the server while the client's runtime is blocked.
+    /// Chooses how requests reach the server while the client's runtime is blocked or gone.
     fn standby(&self, backend: &Arc<dyn Backend>) -> Option<OpenStandby> {
         if self.kind.transport().is_some() {
             // A Redis connection runs on the client's runtime, so this needs one of its own.
             let (kind, url, mut options) = (self.kind, self.url.clone(), self.backend.clone());
             options.client_id += ".standby";
+            options.fails_fast = true;
             let open = move || Some(kind.open(url.clone(), &options).ok()?.backend);
-            return Some(Box::new(open));
+            return Some(Arc::new(open));
         }
         // Memory leases follow the runtime's clock. If that can be paused, no other thread shares it.
         let is_pausable = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
@@ -333,7 +477,7 @@ impl Settings {
             return None;
         }
         let backend = backend.clone();
-        Some(Box::new(move || Some(backend.clone())))
+        Some(Arc::new(move || Some(backend.clone())))
     }
 }
 

@@ -7,6 +7,9 @@
 pub mod cli_support;
 mod config;
 mod connect;
+mod faults;
+#[cfg(feature = "driver")]
+mod import;
 
 use std::fmt;
 use std::pin::pin;
@@ -17,6 +20,7 @@ use tokio::time::{Instant, timeout};
 
 pub use config::Config;
 pub use connect::Connect;
+pub use faults::Faults;
 
 use crate::engine::{LockTable, Session};
 use crate::error::LockError;
@@ -29,7 +33,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection to a lock backend. Create one per process and clone it; clones share all state.
 ///
 /// A client is closed when the tokio runtime that created it shuts down, so tests that each have a
-/// runtime need a client each.
+/// runtime need a client each. The shutdown then blocks for up to a second, to release every lock
+/// whose guard is gone. So does dropping the last clone of a client that
+/// [`block_on`](crate::block_on) created.
 ///
 /// # Examples
 ///
@@ -46,9 +52,26 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Client {
     table: Arc<LockTable>,
+    /// For synchronous programs, whose runtime never shuts down.
+    _on_last_drop: Arc<ReleaseUnused>,
+}
+
+struct ReleaseUnused(Arc<Session>);
+
+impl Drop for ReleaseUnused {
+    fn drop(&mut self) {
+        self.0.release_unused();
+    }
 }
 
 impl Client {
+    fn new(table: Arc<LockTable>) -> Self {
+        Self {
+            _on_last_drop: Arc::new(ReleaseUnused(table.session.clone())),
+            table,
+        }
+    }
+
     /// Returns a builder that connects to `url` when awaited. See [`Connect`] for the URL schemes
     /// and options.
     ///

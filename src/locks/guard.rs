@@ -35,7 +35,7 @@ pub struct Guard {
     pub(super) multi: Option<Arc<MultiStatus>>,
     /// The entry of each part. Keeps the local queues reachable by name while the lock is held.
     pub(super) entries: PerName<Arc<LockEntry>>,
-    _span: HoldSpan,
+    pub(super) span: HoldSpan,
 }
 
 impl Guard {
@@ -55,7 +55,7 @@ impl Guard {
             parts,
             multi,
             entries,
-            _span: span,
+            span,
         }
     }
 
@@ -123,6 +123,7 @@ impl Guard {
             if !self.is_held() {
                 return Poll::Ready(None);
             }
+            let _entered = self.span.enter();
             let progress = match call {
                 Some(call) => call.enter(|| work.as_mut().poll(cx)),
                 None => work.as_mut().poll(cx),

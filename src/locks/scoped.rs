@@ -237,6 +237,7 @@ impl Scope {
     }
 
     pub fn start<T>(&self, work: impl FnOnce(Held) -> T) -> Option<T> {
+        let _entered = self.guard.span.enter();
         let held = self.held.held();
         (held.is_held()).then(|| self.call.enter(|| work(held.clone())))
     }

@@ -36,6 +36,15 @@ pub enum FencedWrite {
     Stale,
 }
 
+/// The failures that a backend for tests can simulate.
+pub trait FaultInjection: Send + Sync {
+    /// Starts or ends an outage for this client.
+    fn set_reachable(&self, is_reachable: bool);
+
+    /// Removes a ticket's hold at once, even during an outage.
+    fn forget(&self, request: &Request);
+}
+
 /// One client's access to the service that stores the locks.
 ///
 /// A request is sent when its future is first polled, and requests arrive in that order for as long
@@ -59,6 +68,10 @@ pub trait Backend: Send + Sync + 'static {
     /// Like [`is_connected`](Self::is_connected), for the server that stores the lock `name`.
     fn is_connected_for(&self, _name: &str) -> bool {
         self.is_connected()
+    }
+
+    fn faults(self: Arc<Self>) -> Option<Arc<dyn FaultInjection>> {
+        None
     }
 
     /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].

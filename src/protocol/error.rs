@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use crate::error::{ConnectError, LockError};
+use crate::telemetry::ConnectionLog;
 
 pub type Result<T, E = BackendError> = std::result::Result<T, E>;
 
@@ -24,6 +25,22 @@ impl BackendError {
 
     pub fn permanent(message: impl Into<String>) -> Self {
         Self::Permanent(message.into())
+    }
+
+    /// Returns whether no server listens at the address. Drivers keep only the text of the cause.
+    pub fn is_connection_refused(&self) -> bool {
+        let Self::Transient(message) = self else {
+            return false;
+        };
+        message.contains("onnection refused") || message.contains("No such file or directory")
+    }
+
+    /// Logs the end of a connection, or a failed attempt to replace it.
+    pub fn log(&self, log: &ConnectionLog) {
+        log.disconnected(self);
+        if let Self::Permanent(cause) = self {
+            log.reconnect_refused(cause);
+        }
     }
 
     /// Prefixes the message with the address of the server that failed.

@@ -23,7 +23,7 @@ pub mod volume;
 
 use std::time::Duration;
 
-pub use backend::{Backend, BackendHandle, FencedWrite, ServerInfo};
+pub use backend::{Backend, BackendHandle, FaultInjection, FencedWrite, ServerInfo};
 pub use capabilities::{Capabilities, Feature};
 pub use check::Check;
 pub use error::{BackendError, Result};

@@ -3,27 +3,29 @@
 //! An application task that blocks its worker must not stop a client. So a task that others depend
 //! on either runs on the [`background`] thread, or is started with [`spawn`].
 
+mod exit;
 mod stall_monitor;
 mod task;
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, abortable};
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::task::unconstrained;
 
+pub(crate) use self::exit::{EXIT_TIMEOUT, ExitBudget};
 #[allow(unused_imports, reason = "only the fred driver needs it")]
 pub(crate) use self::stall_monitor::watch_stalls;
 use self::task::Task;
 
 /// Serves `block_on` and other executors. It starts on first use and never shuts down.
-static FALLBACK_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("lockwright-sync"));
+static FALLBACK_RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
 /// Separate from [`FALLBACK_RUNTIME`], on which an application can spawn tasks that block.
-static BACKGROUND_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("lockwright-io"));
+static BACKGROUND_RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
 fn start_runtime(thread_name: &str) -> Runtime {
     Builder::new_multi_thread()
@@ -36,7 +38,21 @@ fn start_runtime(thread_name: &str) -> Runtime {
 
 /// Returns the process-wide runtime that runs no application task.
 pub(crate) fn background() -> &'static Handle {
-    BACKGROUND_RUNTIME.handle()
+    let runtime = BACKGROUND_RUNTIME.get_or_init(|| start_runtime("lockwright-io"));
+    runtime.handle()
+}
+
+fn fallback() -> &'static Runtime {
+    FALLBACK_RUNTIME.get_or_init(|| start_runtime("lockwright-sync"))
+}
+
+/// Returns whether `runtime` is the one behind [`block_on`].
+pub(crate) fn is_fallback(runtime: &Handle) -> bool {
+    (FALLBACK_RUNTIME.get()).is_some_and(|fallback| fallback.handle().id() == runtime.id())
+}
+
+fn is_background(runtime: &Handle) -> bool {
+    (BACKGROUND_RUNTIME.get()).is_some_and(|background| background.handle().id() == runtime.id())
 }
 
 /// Spawns a task on the current runtime that keeps running for as long as one worker is free.
@@ -80,16 +96,14 @@ pub(crate) fn spawn(future: impl Future + Send + 'static) -> AbortHandle {
 /// # }
 /// ```
 pub fn block_on<F: IntoFuture>(work: F) -> F::Output {
-    FALLBACK_RUNTIME.block_on(work.into_future())
+    fallback().block_on(work.into_future())
 }
 
 /// Lets `future` use tokio's timers even if another executor polls it.
 pub(crate) async fn with_timers<T>(mut future: Pin<&mut impl Future<Output = T>>) -> T {
     poll_fn(|cx| {
         // Not the client's runtime, which may shut down before the future completes.
-        let _context = Handle::try_current()
-            .is_err()
-            .then(|| FALLBACK_RUNTIME.enter());
+        let _context = Handle::try_current().is_err().then(|| fallback().enter());
         future.as_mut().poll(cx)
     })
     .await
@@ -104,7 +118,7 @@ pub(crate) fn is_thread_exiting() -> bool {
 /// Ensures that timers created in this scope stay valid if their future later moves to `target`.
 pub(crate) fn enter_durable_timers(target: &Handle) -> Option<EnterGuard<'static>> {
     let is_on_target = Handle::try_current().is_ok_and(|current| current.id() == target.id());
-    (!is_on_target).then(|| FALLBACK_RUNTIME.enter())
+    (!is_on_target).then(|| fallback().enter())
 }
 
 /// Sends a request ahead of the caller's later ones, and discards the reply in the background.

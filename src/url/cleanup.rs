@@ -25,6 +25,7 @@ pub fn clean(original: &str) -> String {
     if kind.topology() == Some(Topology::Sentinel)
         && let Some((address, group)) = rest.split_once('#')
         && !rest.contains('?')
+        && !has_comment(rest)
         && !group.contains(['@', '&'])
     {
         return format!("{scheme}:{address}?sentinelMasterId={group}");
@@ -34,6 +35,11 @@ pub fn clean(original: &str) -> String {
         "{scheme}:{rest}{}",
         significant_whitespace(kind, rest, whitespace)
     )
+}
+
+/// Returns whether a `.env` loader has left an inline comment in the value.
+pub fn has_comment(url: &str) -> bool {
+    (url.split_once('#')).is_some_and(|(before, _)| before.ends_with([' ', '\t']))
 }
 
 /// Removes every layer of quotes and padding, so that cleaning twice changes nothing.

@@ -58,6 +58,9 @@ pub struct Url {
     pub hosts: Vec<String>,
     /// The non-empty path segments.
     pub path: Vec<String>,
+    /// The application's TLS configuration, which a backend consumes like a TLS option.
+    #[cfg(feature = "any-tls")]
+    pub tls_config: Option<Arc<tokio_rustls::rustls::ClientConfig>>,
     /// The options that have not been consumed yet.
     options: Vec<QueryOption>,
 }
@@ -73,6 +76,12 @@ struct QueryOption {
 impl Url {
     pub fn parse(text: &str) -> Result<Self, ConnectError> {
         let text = clean(text);
+        if cleanup::has_comment(&text) {
+            return Err(ConnectError::invalid(
+                "the URL is followed by a # comment (move the comment to a line of its own; \
+                 if it is part of a password, write the space as %20 and # as %23)",
+            ));
+        }
         if text.starts_with(cleanup::QUOTES) {
             return Err(ConnectError::invalid(
                 "the URL starts with an unmatched quote (remove it)",
@@ -110,6 +119,8 @@ impl Url {
                 hosts => hosts.split(',').map(str::to_owned).collect(),
             },
             path: segments.map(decode).collect::<Result<_, _>>()?,
+            #[cfg(feature = "any-tls")]
+            tls_config: None,
             options: options
                 .zip(1..)
                 .map(|(text, position)| QueryOption::parse(text, position))
@@ -161,6 +172,10 @@ impl Url {
     /// Returns whether any of the TLS options that all backends share has not been consumed.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub fn has_tls_options(&self) -> bool {
+        #[cfg(feature = "any-tls")]
+        if self.tls_config.is_some() {
+            return true;
+        }
         self.options
             .iter()
             .any(|option| TLS_OPTIONS.contains(&option.name.as_str()))
@@ -180,6 +195,12 @@ impl Url {
 
     /// Fails if any option has not been consumed. The error lists `backend_options` as valid.
     pub fn reject_unused_options(&self, backend_options: &[&str]) -> Result<(), ConnectError> {
+        #[cfg(feature = "any-tls")]
+        if self.tls_config.is_some() {
+            return Err(ConnectError::invalid(
+                "`tls_config` needs a URL with a TLS scheme, such as rediss://",
+            ));
+        }
         let Some(QueryOption { position, name, .. }) = self.options.first() else {
             return Ok(());
         };

@@ -124,6 +124,10 @@ fn rejects_ambiguous_forms() {
         ("redis-sentinel://h/a#b", "group"),
         ("redis-sentinel://h/0?sentinel_password=a#b", "%23"),
         ("redis-sentinel://:a#b@h/0", "%23"),
+        ("redis://h:6379 # production", "comment"),
+        ("redis://h?lease=5s\t#ask ops@example.com", "comment"),
+        ("\"redis://h\" # production", "comment"),
+        ("redis-sentinel://h/0 # production", "comment"),
         ("redis://h?ssl=true", "contradicts"),
         ("rediss://h?ssl=false", "contradicts"),
     ] {

@@ -159,3 +159,26 @@ pub async fn config_is_deserialized(backend: &Backend) -> Result {
     }
     Ok(())
 }
+
+pub async fn lazy_client_connects_in_the_background(backend: &Backend) -> Result {
+    let client = Client::connect(backend.url()).lazy()?;
+    let guard = client.lock("a").await?;
+    assert!(backend.client().await.lock("a").try_lock().await?.is_none());
+    Ok(guard.unlock().await?)
+}
+
+/// The URL's user does not exist on the servers that check it.
+pub async fn provider_supplies_the_user_and_the_password(backend: &Backend) -> Result {
+    let url = backend.url();
+    let (scheme, rest) = url.split_once("://").expect("a scheme");
+    let (login, address) = rest.split_once('@').unwrap_or(("default:any", rest));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let credentials = lockwright::Credentials::new(password).user(user);
+    let url = match scheme {
+        "memory" => url.clone(),
+        _ => format!("{scheme}://nobody:wrong@{address}"),
+    };
+    let provider = move || std::future::ready(anyhow::Ok(credentials.clone()));
+    let client = Client::connect(url).credentials(provider).await?;
+    Ok(client.lock("a").await?.unlock().await?)
+}

@@ -32,6 +32,14 @@ macro_rules! all_cases {
                 config_is_deserialized,
                 close_releases_locks_and_fails_waiters,
                 invalid_input_is_refused,
+                lazy_client_connects_in_the_background,
+                provider_supplies_the_user_and_the_password,
+            ],
+            exit: [
+                runtime_shutdown_releases_all_but_live_guards,
+                runtime_shutdown_waits_for_blocking_work,
+                exit_releases_cached_and_retained_locks,
+                locks_outlive_the_last_synchronous_client,
             ],
             lease: [
                 lock_has_its_own_lease,
@@ -207,6 +215,7 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
     detach::resumed_lock_belongs_to_its_owner,
     election::campaign_spares_an_unrelated_value,
     election::observers_follow_the_leader,
+    exit::exit_releases_cached_and_retained_locks,
     fenced::deleted_value_still_rejects_stale_tokens,
     fenced::stale_token_is_rejected,
     keyed_cache::cancelled_write_leaves_no_stale_value,
@@ -282,6 +291,8 @@ async fn redlock() -> crate::Result {
     crate::identity::distinct_names_are_distinct_locks(&fresh()).await?;
     crate::identity::distinct_owners_never_match(&fresh()).await?;
     crate::identity::ticket_is_not_an_owner(&fresh()).await?;
+    crate::exit::runtime_shutdown_waits_for_blocking_work(&fresh()).await?;
+    crate::client::lazy_client_connects_in_the_background(&fresh()).await?;
     crate::fair_lock::waiters_acquire_in_fifo_order(&fresh()).await?;
     crate::admin::force_release_notifies_the_holder(&fresh()).await?;
     crate::blocked_workers::one_blocked_worker_affects_no_other_task(&fresh()).await?;

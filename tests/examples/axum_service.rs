@@ -128,3 +128,16 @@ async fn health_check_follows_the_backend() -> Result {
     })
     .await
 }
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn starts_before_redis_and_recovers_when_it_appears() -> Result {
+    let mut server = Server::start();
+    server.kill();
+    let instance = Instance::start(&server).await?;
+    assert_eq!(instance.status("GET /health").await?, 503);
+    server.restart();
+    assert_eq!(call(instance.port, "POST /invoices", "").await?, 1);
+    assert_eq!(instance.status("GET /health").await?, 200);
+    Ok(())
+}

@@ -8,6 +8,11 @@ use support::server::{Server, signal};
 
 #[cfg(feature = "cli")]
 mod axum_service;
+// Runs the example's unit tests. With `test = true`, Cargo would no longer build its binary.
+#[cfg(feature = "cli")]
+#[allow(dead_code, reason = "the tests call only some handlers")]
+#[path = "../../examples/axum_service.rs"]
+mod axum_handlers;
 #[cfg(feature = "cli")]
 #[path = "../cli/harness/http.rs"]
 mod http;

@@ -94,3 +94,54 @@ fn close_flushes_pending_releases() {
         .unwrap();
     assert!(all.is_some());
 }
+
+/// The process may end right afterwards, so the exit blocks until its time limit or the last reply.
+#[test]
+#[ignore = "needs Redis"]
+fn exit_without_close_waits_for_its_releases() -> Result {
+    let server = Server::start();
+    let observer_runtime = Runtime::new()?;
+    let observer = observer_runtime.block_on(connect(server.url()));
+    for is_synchronous in [false, true] {
+        let main = async {
+            let cache = connect(server.url()).await.cache::<u32>("prices", 1000);
+            for key in 0..1000 {
+                let load = async { Ok::<_, lockwright::LockError>(key) };
+                cache.get(&key.to_string(), load).await?;
+            }
+            anyhow::Ok(Instant::now())
+        };
+        let returned_at = match is_synchronous {
+            true => lockwright::block_on(main)?,
+            false => Runtime::new()?.block_on(main)?,
+        };
+        let is_too_slow = returned_at.elapsed() >= SECOND;
+        let left = observer_runtime.block_on(observer.inspect("*"))?;
+        assert!(
+            left.is_empty() || is_too_slow,
+            "{} locks, synchronous: {is_synchronous}",
+            left.len()
+        );
+        server.connection().ok(&["FLUSHALL"]);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn exit_does_not_wait_for_a_hung_server() -> Result {
+    let (server, runtime) = (Server::start(), Runtime::new()?);
+    runtime.block_on(async {
+        for name in 0..100 {
+            let connect = lockwright::Client::connect(server.url()).lease(3600 * SECOND);
+            let guard = connect.await?.lock(name.to_string()).await?;
+            tokio::spawn(guard.run(std::future::pending::<()>()));
+        }
+        anyhow::Ok(())
+    })?;
+    server.signal("STOP");
+    Runtime::new()?.block_on(async {
+        let exit = tokio::task::spawn_blocking(|| drop(runtime));
+        Ok(with_timeout("the exit", exit).await?)
+    })
+}

@@ -107,3 +107,42 @@ async fn verification_can_be_disabled_with_a_warning() -> Result {
     }
     Ok(())
 }
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn applications_rustls_config_replaces_the_url_options() -> Result {
+    use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
+    use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+
+    let tls = TlsServer::start("localhost", "");
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(tls.authority.path("ca.pem"))?)?;
+    #[allow(deprecated, reason = "the `tls` feature selects ring")]
+    let config = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let connect = |url: String| Client::connect(url).tls_config(config.clone());
+
+    let url = format!("rediss://localhost:{}", tls.port);
+    assert_untrusted(url.clone()).await;
+    connect(url).await?.lock("a").await?.unlock().await?;
+    let wrong_name = connect(format!("rediss://127.0.0.1:{}", tls.port)).await;
+    assert!(matches!(wrong_name, Err(ConnectError::Refused(_))));
+    for url in [tls.server.url(), tls.url("rediss://localhost", "ca.pem")] {
+        let error = connect(url).await.expect_err("the settings conflict");
+        assert!(error.to_string().contains("`tls_config`"), "{error}");
+    }
+
+    #[cfg(feature = "fred")]
+    {
+        use fred::types::config::{Config, ServerConfig, TlsConnector};
+        let fred = Config {
+            server: ServerConfig::new_centralized("localhost", tls.port),
+            tls: Some(TlsConnector::from(config.clone()).into()),
+            ..Config::default()
+        };
+        lockwright::Connect::from_fred(&fred).await?;
+    }
+    Ok(())
+}

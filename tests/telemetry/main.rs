@@ -11,6 +11,7 @@ mod support;
 #[cfg(feature = "prometheus")]
 mod exported_metrics;
 mod logging;
+mod outages;
 #[cfg(feature = "metrics")]
 mod prometheus;
 mod self_deadlock;

@@ -219,9 +219,10 @@ impl Connection {
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<()> {
+        let login = credentials.login().await?;
         let request = AuthenticateRequest {
-            name: credentials.user.clone(),
-            password: (credentials.password)(),
+            name: login.user,
+            password: login.password,
         };
         let mut header = match self.unary(Method::AUTHENTICATE, request, None).await {
             Ok(AuthenticateResponse { token }) => token.parse::<AsciiMetadataValue>().ok(),

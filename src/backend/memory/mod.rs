@@ -7,21 +7,22 @@
 
 #[cfg(all(test, feature = "driver"))]
 mod differential;
+mod link;
 mod state;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, Mutex, Weak};
 
 use async_trait::async_trait;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
+use self::link::Link;
 use self::state::{Entry, LockState};
 use super::options::BackendOptions;
 use crate::clock::Clock;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Event, Feature, FencedWrite, LockInfo, Operation, Reply,
-    Request, Result, matches_pattern,
+    Backend, BackendHandle, Capabilities, FaultInjection, Feature, FencedWrite, LockInfo,
+    Operation, Reply, Request, Result, matches_pattern,
 };
 use crate::sync::MutexExt;
 use crate::url::Url;
@@ -101,12 +102,12 @@ impl Server {
 
 struct MemoryBackend {
     server: Arc<Mutex<Server>>,
-    events: UnboundedSender<Event>,
+    events: Link,
 }
 
 impl MemoryBackend {
     fn attach(server: Arc<Mutex<Server>>) -> BackendHandle {
-        let (sender, events) = unbounded_channel();
+        let (sender, events) = Link::new();
         BackendHandle {
             backend: Arc::new(Self {
                 server,
@@ -119,9 +120,27 @@ impl MemoryBackend {
     /// Imitates a round trip: the request takes effect on the first poll, and other tasks run
     /// before the reply arrives.
     async fn execute<T>(&self, request: impl FnOnce(&mut Server) -> T) -> Result<T> {
-        let reply = request(&mut self.server.lock_unpoisoned());
+        let reachable = self.events.ensure_reachable();
+        let reply = reachable.map(|()| request(&mut self.server.lock_unpoisoned()));
         tokio::task::yield_now().await;
-        Ok(reply)
+        reply
+    }
+
+    fn apply(&self, server: &mut Server, operation: Operation, request: &Request) -> Reply {
+        let caller = Entry::new(request.clone(), self.events.clone());
+        let lock = server.locks.entry(request.lock.clone()).or_default();
+        lock.apply(operation, &caller)
+    }
+}
+
+impl FaultInjection for MemoryBackend {
+    fn set_reachable(&self, is_reachable: bool) {
+        self.events.set_reachable(is_reachable);
+    }
+
+    fn forget(&self, request: &Request) {
+        let mut server = self.server.lock_unpoisoned();
+        self.apply(&mut server, Operation::Revoke, request);
     }
 }
 
@@ -135,13 +154,17 @@ impl Backend for MemoryBackend {
         crate::clock::tokio_now
     }
 
+    fn is_connected(&self) -> bool {
+        self.events.ensure_reachable().is_ok()
+    }
+
+    fn faults(self: Arc<Self>) -> Option<Arc<dyn FaultInjection>> {
+        Some(self)
+    }
+
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.execute(|server| {
-            let caller = Entry::new(request.clone(), self.events.clone());
-            let lock = server.locks.entry(request.lock.clone()).or_default();
-            lock.apply(operation, &caller)
-        })
-        .await
+        self.execute(|server| self.apply(server, operation, request))
+            .await
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {

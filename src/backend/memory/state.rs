@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
+use super::link::Link;
 use crate::protocol::{
     ALL_PERMITS, Event, Grant, LockInfo, Operation, Reply, Request, TOKENS_PER_GRANT, TicketInfo,
     TokenHint,
@@ -46,7 +46,7 @@ pub struct Entry {
     request: Request,
     /// When the ticket began to wait or to hold.
     since: Instant,
-    events: UnboundedSender<Event>,
+    events: Link,
 }
 
 impl LockState {
@@ -169,7 +169,7 @@ impl LockState {
             owner: None,
             ..caller.request.clone()
         };
-        let kept = Entry::new(request, unbounded_channel().0);
+        let kept = Entry::new(request, Link::new().0);
         // A retry finds the hold under the kept ticket.
         for current in [caller, &kept] {
             if let Some(since) = self.held_since(current.ticket()) {
@@ -454,7 +454,7 @@ impl Hold {
 }
 
 impl Entry {
-    pub fn new(request: Request, events: UnboundedSender<Event>) -> Self {
+    pub fn new(request: Request, events: Link) -> Self {
         Self {
             request,
             since: Instant::now(),

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use super::abandoned::AbandonedHandshakes;
 use super::keys::Keys;
+use crate::backend::credentials::PasswordSource;
 use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::BackendError;
-use crate::url::{HostPort, Password, Url};
+use crate::url::{HostPort, Url};
 
 const DEFAULT_PORT: u16 = 3306;
 const DEFAULT_USER: &str = "root";
@@ -21,8 +22,8 @@ pub struct Config {
     pub hosts: Vec<HostPort>,
     pub database: String,
     pub user: String,
-    pub password: Option<Password>,
-    #[cfg(feature = "tls")]
+    pub password: Option<PasswordSource>,
+    #[cfg(feature = "any-tls")]
     pub tls: Option<super::tls::Tls>,
     pub policy: ConnectionPolicy,
     pub rejections: AbandonedHandshakes<BackendError>,
@@ -32,7 +33,7 @@ pub struct Config {
 
 impl Config {
     pub fn verifies_server(&self) -> bool {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         if let Some(tls) = &self.tls {
             return tls.verifies_server();
         }
@@ -61,7 +62,7 @@ impl Config {
             url.rename_option(&format!("ssl_{name}"), name);
         }
         let ssl_mode = SslMode::from_url(url)?;
-        #[cfg(not(feature = "tls"))]
+        #[cfg(not(feature = "any-tls"))]
         if matches!(ssl_mode, Some(SslMode::Required | SslMode::Verified)) || url.has_tls_options()
         {
             return Err(ConnectError::invalid(
@@ -77,7 +78,7 @@ impl Config {
             database,
             user: url.user.as_deref().unwrap_or(DEFAULT_USER).to_owned(),
             password: options.password.clone(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "any-tls")]
             tls: super::tls::Tls::from_url(url, ssl_mode)?,
             policy: ConnectionPolicy::for_lease(options.lease),
             rejections: AbandonedHandshakes::new(FIRST_REJECTION_PAUSE..=LONGEST_REJECTION_PAUSE),

@@ -181,19 +181,26 @@ async fn authenticate(config: &Config, host: &HostPort, address: SocketAddr) -> 
     if let Some(error) = config.rejections.recent(address) {
         return Err(error);
     }
+    let (user, password) = match &config.password {
+        Some(source) => {
+            let credentials = source.credentials(None).await?;
+            (credentials.user, Some(credentials.password))
+        }
+        None => (None, None),
+    };
     let options = OptsBuilder::default()
         .ip_or_hostname(&host.host)
         .resolved_ips(Some([address.ip()]))
         .tcp_port(host.port)
         // Otherwise the driver switches to a local Unix socket that the server names.
         .prefer_socket(false)
-        .user(Some(&config.user))
-        .pass(config.password.as_ref().map(|password| password()))
+        .user(user.as_ref().or(Some(&config.user)))
+        .pass(password)
         .db_name(Some(&config.database))
         .max_allowed_packet(Some(MAX_PACKET_BYTES))
         .wait_timeout(Some(IDLE_TIMEOUT_SECONDS));
     let connect = async {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         if let Some(tls) = &config.tls {
             return tls.connect(options, address).await;
         }

@@ -72,7 +72,7 @@ pub fn classify(error: Error) -> BackendError {
             "TLS handshake failed: a certificate is not X.509 version 3 \
              (reissue it with a subjectAltName, or set ssl-mode=DISABLED)",
         ),
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         error if super::tls::is_tls_error(&error) => BackendError::Permanent(format!(
             "TLS handshake failed: {message} (check the URL options ssl-mode, ca, tls_name, cert and key)"
         )),

@@ -29,7 +29,7 @@ mod schema;
 mod supervisor;
 mod sweep;
 mod tickets;
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 mod tls;
 mod worker;
 

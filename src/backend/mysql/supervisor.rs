@@ -20,6 +20,7 @@ use super::sweep::Sweeper;
 use super::worker::Worker;
 use crate::backend::net::{self, AddressRotation};
 use crate::protocol::{BackendError, Event, Result};
+use crate::telemetry::ConnectionLog;
 use crate::url::HostPort;
 
 /// How long a request waits for a connection attempt in progress.
@@ -49,6 +50,8 @@ impl Handle {
             reaches_several_writers: Arc::default(),
             rotation: AddressRotation::default(),
             last_error: BackendError::transient("not connected yet"),
+            address: hosts.join(","),
+            log: ConnectionLog::default(),
         };
         Self {
             jobs,
@@ -94,6 +97,8 @@ struct Supervisor {
     reaches_several_writers: Arc<AtomicBool>,
     rotation: AddressRotation,
     last_error: BackendError,
+    address: String,
+    log: ConnectionLog,
 }
 
 impl Supervisor {
@@ -119,6 +124,7 @@ impl Supervisor {
                     self.jobs.fail_all_but_renewals(&self.last_error);
                 }
                 Err(error) => {
+                    error.clone().at(&self.address).log(&self.log);
                     self.last_error = match error {
                         // The configuration has worked before, so assume a password rotation or a
                         // failover.
@@ -147,12 +153,14 @@ impl Supervisor {
     async fn serve(&mut self, connection: Connection) -> BackendError {
         self.is_connected.store(true, Relaxed);
         let _ = self.events.send(Event::Reconnected);
+        self.log.connected(&self.address);
         let worker = Worker::new(connection, &self.config, &self.events);
         let Err(error) = worker
             .run(&mut self.jobs, &mut self.sweeper, &mut self.reaper)
             .await;
         self.is_connected.store(false, Relaxed);
         let _ = self.events.send(Event::Disconnected);
+        error.clone().at(&self.address).log(&self.log);
         error
     }
 }

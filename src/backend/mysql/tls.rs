@@ -2,17 +2,17 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_async::{ClientIdentity, Conn, DriverError, Error, IoError, OptsBuilder, SslOpts};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::{self, RootCertStore};
 
 use super::abandoned::AbandonedHandshakes;
 use super::config::SslMode;
 use super::error::{TLS_REQUIRED, server_code};
 use crate::error::ConnectError;
-use crate::tls::TlsOptions;
+use crate::tls::{TlsOptions, crypto_provider};
 use crate::url::Url;
 
 /// While a server without TLS denies access, how long until it is asked for TLS again.
@@ -29,6 +29,11 @@ pub struct Tls {
 impl Tls {
     /// Consumes the URL's TLS options. Any of them makes TLS mandatory.
     pub fn from_url(url: &mut Url, mode: Option<SslMode>) -> Result<Option<Self>, ConnectError> {
+        if url.tls_config.is_some() {
+            return Err(ConnectError::invalid(
+                "the MySQL driver cannot use `tls_config` (use the URL options ca, cert and key)",
+            ));
+        }
         let has_options = url.has_tls_options();
         let options = TlsOptions::from_url(url)?;
         let names_server = options.ca_path.is_some() || options.server_name.is_some();
@@ -84,10 +89,7 @@ impl Tls {
 
     async fn connect_encrypted(&self, plain: OptsBuilder) -> Result<Conn, Error> {
         // The driver uses the default provider, and panics if two are linked and none is installed.
-        if CryptoProvider::get_default().is_none() {
-            #[allow(deprecated, reason = "ring needs only a C compiler to build")]
-            let _ = ring::default_provider().install_default();
-        }
+        let _ = Arc::unwrap_or_clone(crypto_provider()).install_default();
         let encrypted = plain
             .ssl_opts(self.driver_options())
             // IAM and LDAP authentication send the password itself.

@@ -5,10 +5,11 @@ use std::time::Duration;
 use tokio_postgres::config::ChannelBinding;
 
 use super::encryption::Encryption;
+use crate::backend::credentials::PasswordSource;
 use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::url::{HostPort, Password, Url, fixed_password};
+use crate::url::{HostPort, Url, fixed_password};
 
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_USER: &str = "postgres";
@@ -41,7 +42,7 @@ pub struct Config {
     pub hosts: Vec<HostPort>,
     /// The parameters of the startup handshake, except for the password and TLS.
     pub startup: tokio_postgres::Config,
-    pub password: Option<Password>,
+    pub password: Option<PasswordSource>,
     pub encryption: Encryption,
     pub policy: ConnectionPolicy,
     /// Overrides that of the policy.
@@ -81,10 +82,10 @@ impl Config {
         let startup = take_startup_options(url, &options.client_id)?;
         Ok(Self {
             hosts,
-            password: options
-                .password
-                .clone()
-                .or(url.take_option("password").map(fixed_password)),
+            password: options.password.clone().or(url
+                .take_option("password")
+                .map(fixed_password)
+                .map(PasswordSource::Url)),
             encryption: Encryption::from_url(url, startup.get_channel_binding())?,
             startup,
             policy: ConnectionPolicy::for_lease(options.lease),

@@ -6,7 +6,7 @@
 use tokio_postgres::config::ChannelBinding;
 
 use crate::error::ConnectError;
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 use crate::tls::TlsOptions;
 use crate::url::Url;
 
@@ -32,7 +32,7 @@ const MODES: &[(&str, Mode)] = &[
 
 pub struct Encryption {
     pub mode: Mode,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "any-tls")]
     pub tls: TlsOptions,
 }
 
@@ -82,13 +82,13 @@ impl Encryption {
     }
 
     pub fn verifies_server(&self) -> bool {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         return !self.tls.skips_verification;
-        #[cfg(not(feature = "tls"))]
+        #[cfg(not(feature = "any-tls"))]
         false
     }
 
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "any-tls"))]
     fn new(mode: Mode, _: Files, _: &mut Url) -> Result<Self, ConnectError> {
         if mode >= Mode::Require {
             return Err(ConnectError::invalid(
@@ -100,7 +100,7 @@ impl Encryption {
         })
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "any-tls")]
     fn new(mode: Mode, files: Files, url: &mut Url) -> Result<Self, ConnectError> {
         let mut tls = TlsOptions::default();
         if url.has_tls_options() {
@@ -127,7 +127,7 @@ impl Encryption {
     }
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 impl Files {
     fn add_to(self, tls: &mut TlsOptions) -> Result<(), ConnectError> {
         for (path, slot) in [
@@ -148,7 +148,7 @@ impl Files {
 }
 
 /// Makes an error about a file name the option as the URL spells it.
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 fn with_libpq_names(error: ConnectError) -> ConnectError {
     ConnectError::invalid(
         error

@@ -110,7 +110,7 @@ fn classify_startup(error: Error) -> BackendError {
         {
             return BackendError::permanent(message);
         }
-        if !cfg!(feature = "tls") && message.ends_with("no encryption") {
+        if !cfg!(feature = "any-tls") && message.ends_with("no encryption") {
             return BackendError::Permanent(format!(
                 "{message} (for TLS, enable lockwright's `tls` feature)"
             ));
@@ -122,7 +122,7 @@ fn classify_startup(error: Error) -> BackendError {
     };
     // The driver hides the kind of an error, but only a network failure has an I/O cause.
     match cause.downcast_ref::<io::Error>() {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         Some(cause)
             if cause
                 .get_ref()

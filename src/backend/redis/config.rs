@@ -9,13 +9,14 @@ use super::advice::Advice;
 use super::polling::Polling;
 use super::token_scale::TokenScale;
 use super::voters::Voters;
+use crate::backend::credentials::PasswordSource;
 use crate::backend::net::AddressRotation;
 use crate::backend::options::{BackendOptions, missing_feature};
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 use crate::tls::TlsOptions;
-use crate::url::{HostPort, Password, Topology, Transport, Url, fixed_password};
+use crate::url::{HostPort, Topology, Transport, Url, fixed_password};
 
 /// How long a server may go without replying, not counting latency, before it counts as
 /// unavailable. The connection policy decides when its socket is closed.
@@ -37,7 +38,7 @@ pub struct ServerConfig {
     pub rotation: AddressRotation,
     pub discovery: Discovery,
     pub user: Option<String>,
-    pub password: Option<Password>,
+    pub password: Option<PasswordSource>,
     pub database: Option<u8>,
     /// A server that started more recently is not used, because it may have lost live holds.
     pub min_uptime: Option<Duration>,
@@ -48,9 +49,10 @@ pub struct ServerConfig {
     pub token_scale: TokenScale,
     pub advice: Advice,
     pub response_timeout: Duration,
+    pub fails_fast: bool,
     pub policy: ConnectionPolicy,
     pub polling: Polling,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "any-tls")]
     pub tls: Option<TlsOptions>,
 }
 
@@ -103,7 +105,7 @@ impl ServerConfig {
         transport: Transport,
     ) -> Result<Self, ConnectError> {
         let use_tls = transport == Transport::Tls;
-        if use_tls && !cfg!(feature = "tls") {
+        if use_tls && !cfg!(feature = "any-tls") {
             // The drivers would otherwise send the password in plain text.
             return Err(missing_feature("tls"));
         }
@@ -127,9 +129,10 @@ impl ServerConfig {
             token_scale: TokenScale::NATIVE,
             advice: Advice::for_url(url)?,
             response_timeout: RESPONSE_TIMEOUT,
+            fails_fast: options.fails_fast,
             policy: ConnectionPolicy::for_lease(options.lease),
             polling: Polling::default(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "any-tls")]
             tls: use_tls.then(|| TlsOptions::from_url(url)).transpose()?,
         })
     }
@@ -151,7 +154,8 @@ impl ServerConfig {
         // Sentinels share the primary's TLS options, but have their own credentials.
         let sentinel = Self {
             user: url.take_option("sentinel_user"),
-            password: url.take_option("sentinel_password").map(fixed_password),
+            password: (url.take_option("sentinel_password"))
+                .map(|password| PasswordSource::Url(fixed_password(password))),
             database: None,
             ..primary.clone()
         };
@@ -176,7 +180,7 @@ impl ServerConfig {
         }
         let seeds = Address::parse_all(&url.hosts, DEFAULT_PORT)?;
         let mut config = Self::direct(seeds[0].clone(), url, options, transport)?;
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         for seed in &seeds {
             if let (Some(tls), Address::Tcp(seed)) = (&mut config.tls, seed) {
                 tls.accept_for_ip_addresses(&seed.host);

@@ -16,10 +16,12 @@ use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::{CONNECT_TIMEOUT, Message, Subscription};
 use super::handshake::{self, HELLO};
 use super::raw_connection::RawConnection;
+use super::reauthenticate::keep_authenticated;
 use super::scripts::{self, Route, ScriptCall};
 use super::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result, ServerInfo, codec};
 use crate::runtime;
+use crate::telemetry::ConnectionLog;
 
 /// How often the server's role is checked, unless a probe comes first.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -69,6 +71,7 @@ pub struct Connection {
     state: watch::Receiver<State>,
     probe_requested: Arc<Notify>,
     replicas: u8,
+    fails_fast: bool,
     supervisor: AbortHandle,
 }
 
@@ -95,6 +98,7 @@ impl Connection {
             channel,
             listener,
             state: sender,
+            log: ConnectionLog::default(),
             probe_requested: probe_requested.clone(),
         };
         Self {
@@ -102,6 +106,7 @@ impl Connection {
             state,
             probe_requested,
             replicas: config.replicas,
+            fails_fast: config.fails_fast,
             supervisor: runtime::spawn(supervisor.run(config)),
         }
     }
@@ -188,7 +193,12 @@ impl Connection {
 
     /// Returns the current socket, and waits briefly for one during a reconnect.
     async fn wait_until_connected(&self) -> State {
-        let is_settled = |state: &State| !matches!(state, Err(BackendError::Transient(_)));
+        let is_settled = |state: &State| match state {
+            Err(error @ BackendError::Transient(_)) => {
+                self.fails_fast && error.is_connection_refused()
+            }
+            _ => true,
+        };
         // Check first: `wait_for` can make a busy task yield, which would reorder commands.
         let current = self.state.borrow().clone();
         if is_settled(&current) {
@@ -221,6 +231,7 @@ struct Supervisor {
     state: watch::Sender<State>,
     probe_requested: Arc<Notify>,
     has_connected: bool,
+    log: ConnectionLog,
 }
 
 impl Supervisor {
@@ -295,6 +306,7 @@ impl Supervisor {
         tokio::select! {
             error = self.deliver_messages(established.subscription) => error,
             error = self.monitor_health(&socket) => error,
+            never = keep_authenticated(&socket.raw, config) => match never {},
             () = self.wait_until_subscribable(config), if established.is_subscription_pending => {
                 BackendError::transient("reconnecting to subscribe")
             }
@@ -368,9 +380,14 @@ impl Supervisor {
     fn publish_socket(&self, socket: &Arc<Socket>) {
         let _ = self.state.send_replace(Ok(socket.clone()));
         (self.listener)(ConnectionEvent::Connected);
+        // An auxiliary connection would repeat the messages of the main one.
+        if self.channel.is_some() {
+            self.log.connected(&socket.config.address);
+        }
     }
 
     fn publish_failure(&self, error: BackendError) {
+        error.log(&self.log);
         if self.state.borrow().is_ok() {
             (self.listener)(ConnectionEvent::Disconnected);
         }

@@ -15,7 +15,7 @@ pub enum Endpoint {
 /// Moves its address to the back of the rotation on drop, because a connection or an attempt that
 /// has ended has usually failed.
 pub struct TcpEndpoint {
-    #[cfg_attr(not(feature = "tls"), allow(dead_code))]
+    #[cfg_attr(not(feature = "any-tls"), allow(dead_code))]
     pub host: String,
     pub address: SocketAddr,
     rotation: Option<AddressRotation>,

@@ -12,7 +12,7 @@
 //! | `inspect`, `ping` | List locks; check connectivity |
 //! | `router`, `cluster` | Choose the server for a key |
 //! | `connection` | Reconnects, and checks the server's health |
-//! | `handshake`, `sentinel` | Validate a server; find the primary |
+//! | `handshake`, `sentinel`, `reauthenticate` | Validate a server; find the primary; refresh credentials |
 //! | `raw_connection` | One socket's timeouts and replication waits |
 //! | `driver` | Adapts the `redis` or `fred` crate |
 //! | `config`, `error`, `keys`, `scripts` | URLs, error classes, key names, Lua sources |
@@ -34,6 +34,7 @@ mod lock_script;
 mod ping;
 mod polling;
 mod raw_connection;
+mod reauthenticate;
 mod router;
 pub mod scripts;
 mod sentinel;

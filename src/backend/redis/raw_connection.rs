@@ -12,6 +12,7 @@ use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
 use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
 use super::error::{UNSUPPORTED_VERSION, classify, error_code};
+use crate::backend::credentials::{Credentials, PasswordSource};
 use crate::protocol::{BackendError, Result};
 use crate::runtime::{self, send_now};
 use crate::sync::MutexExt;
@@ -24,6 +25,8 @@ const WAIT_TIMEOUT_MILLIS: &str = "500";
 pub struct RawConnection {
     pub address: Address,
     pub endpoint: Endpoint,
+    /// What the connection was opened with.
+    pub credentials: Option<Credentials>,
     driver: Driver,
     response_timeout: Duration,
     round_trip: Mutex<Duration>,
@@ -42,21 +45,31 @@ struct WaitResult {
 impl RawConnection {
     /// Connects, authenticates and subscribes to `channels`.
     pub async fn connect(config: &ServerConfig, channels: &[&str]) -> Result<(Self, Subscription)> {
+        let credentials = match &config.password {
+            Some(source) => Some(source.credentials(config.user.as_deref()).await?),
+            None => None,
+        };
         let endpoint = Endpoint::resolve(config).await;
         let endpoint = endpoint.map_err(|error| classify(&error.to_string()))?;
-        let connected = Driver::connect(config, &endpoint, channels).await;
+        let connected = Driver::connect(config, credentials.as_ref(), &endpoint, channels).await;
         let (driver, subscription) = connected.map_err(|text| {
-            // HELLO carries the password, so Valkey replies NOAUTH if HELLO is disabled.
-            if error_code(&text) == "NOAUTH" && config.password.is_some() {
-                BackendError::permanent(UNSUPPORTED_VERSION)
-            } else {
-                classify(&text)
+            match (error_code(&text), &config.password) {
+                // HELLO carries the password, so Valkey replies NOAUTH if HELLO is disabled.
+                ("NOAUTH", Some(_)) => BackendError::permanent(UNSUPPORTED_VERSION),
+                ("WRONGPASS", Some(PasswordSource::Function(_) | PasswordSource::Provider(_))) => {
+                    BackendError::Permanent(format!(
+                        "{text} (check the user, and whether the password that the application \
+                         supplies is wrong or has expired)"
+                    ))
+                }
+                _ => classify(&text),
             }
         })?;
         let now = Instant::now();
         let connection = Self {
             address: config.address.clone(),
             endpoint,
+            credentials,
             driver,
             response_timeout: config.response_timeout,
             round_trip: Mutex::default(),

@@ -102,6 +102,13 @@ impl LockTable {
     }
 }
 
+impl Drop for LockTable {
+    /// A synchronous program can drop its last guard or cache after its last `Client`.
+    fn drop(&mut self) {
+        self.session.release_unused();
+    }
+}
+
 impl LockEntry {
     pub fn session(&self) -> &Arc<Session> {
         &self.table.session

@@ -58,6 +58,7 @@ impl Watchdog {
             };
             session.expect_watchdog_within(period);
             session.for_each_ticket(Ticket::follow_volume);
+            session.failures.flush();
             // The guard of an overdue hold may live on, but must not block other clients.
             for ticket in session.tickets_where(Ticket::is_overdue) {
                 session.release(&ticket);

@@ -1,6 +1,8 @@
 //! One client's ticket registry and its access to the backend.
 
 pub mod events;
+mod exit;
+mod lazy;
 mod release;
 pub mod renewal;
 pub mod revoker;
@@ -23,6 +25,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{self, unconstrained};
 use tokio::time::{Instant, sleep};
 
+use self::exit::Exit;
+use self::lazy::Handshake;
 use self::revoker::Revoker;
 use self::standby::Standby;
 use self::ticket::Ticket;
@@ -30,6 +34,7 @@ use crate::error::LockError;
 use crate::protocol::{Backend, BackendError, Capabilities, Kind, Reply, Request, Result};
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
+use crate::telemetry::FailureLog;
 
 /// The pause before a request is retried after a transient error.
 pub const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -74,6 +79,9 @@ pub struct Session {
     revoker: Arc<Revoker>,
     /// Has a receiver for each piece of work that `close` lets finish.
     uncancellable_work: watch::Sender<()>,
+    handshake: Handshake,
+    exit: Exit,
+    pub(in crate::engine) failures: FailureLog,
     last_sequence: AtomicU64,
     pub(in crate::engine) started: Instant,
     is_closed: AtomicBool,
@@ -100,6 +108,9 @@ impl Session {
             standby: Standby::new(),
             revoker: Arc::default(),
             uncancellable_work: watch::Sender::new(()),
+            handshake: Handshake::default(),
+            exit: Exit::new(),
+            failures: FailureLog::default(),
             last_sequence: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             is_runtime_gone: AtomicBool::new(false),
@@ -115,11 +126,6 @@ impl Session {
         self.backend.ping(&self.config.client_id).await
     }
 
-    /// Waits for the first successful [`ping`](Self::ping).
-    pub async fn handshake(&self) -> Result<()> {
-        self.with_retry(|_| self.ping()).await
-    }
-
     /// Runs an idempotent call, retrying transient errors for `unavailable_after`.
     pub async fn with_retry<'a, T, F>(&'a self, call: impl Fn(&'a dyn Backend) -> F) -> Result<T>
     where
@@ -128,7 +134,11 @@ impl Session {
         let started = Instant::now();
         let attempts = async {
             loop {
-                match call(&*self.backend).await {
+                let attempt = async {
+                    self.ensure_connected()?;
+                    call(&*self.backend).await
+                };
+                match attempt.await {
                     Err(BackendError::Transient(_))
                         if started.elapsed() < self.config.unavailable_after =>
                     {
@@ -149,6 +159,9 @@ impl Session {
         // Holding the registry keeps the request ahead of the releases of a concurrent `close`.
         let _tickets = self.tickets.lock_unpoisoned();
         self.ensure_open()?;
+        if let Err(error) = self.ensure_connected() {
+            return Ok(Box::pin(future::ready(Err(error))));
+        }
         Ok(match unconstrained(&mut call).now_or_never() {
             Some(reply) => Box::pin(future::ready(reply)),
             None => call,
@@ -274,10 +287,15 @@ impl Session {
         tickets
     }
 
-    /// Closes the client because its runtime has shut down. Nothing can be sent afterwards.
-    pub(in crate::engine) fn on_runtime_gone(&self) {
-        self.is_runtime_gone.store(true, Relaxed);
-        self.shut_down();
+    /// Makes the holds on `lock` lost, after `remove` has removed each from the backend. Returns
+    /// whether there were any.
+    pub fn forget_holds(&self, lock: &str, remove: impl Fn(&Request)) -> bool {
+        let held = self.tickets_where(|ticket| *ticket.request.lock == *lock && ticket.is_held());
+        for ticket in &held {
+            remove(&ticket.request);
+            ticket.on_not_held(ticket.now());
+        }
+        !held.is_empty()
     }
 
     pub(in crate::engine) fn is_runtime_gone(&self) -> bool {

@@ -16,7 +16,6 @@ use super::{RETRY_DELAY, Session};
 use crate::error::{LossReason, Lost};
 use crate::protocol::{BackendError, MAX_LEASE, Operation, Reply};
 use crate::runtime::{enter_durable_timers, is_thread_exiting, with_timers};
-use crate::telemetry;
 
 /// A refusal usually lasts until an operator acts, so its retries slow down to this interval.
 const MAX_REFUSED_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -37,8 +36,21 @@ enum Progress {
 impl Session {
     /// Ends a ticket and sends its release.
     pub(in crate::engine) fn release(self: &Arc<Self>, ticket: &Arc<Ticket>) -> PendingRelease {
-        let was_held = ticket.end();
+        // Counted first, so that a concurrent runtime shutdown either sees this release or is seen.
         ticket.releases_sent.fetch_add(1, Relaxed);
+        let was_held = ticket.end();
+        if self.is_runtime_gone() || !self.has_connected() {
+            if self.is_runtime_gone() {
+                self.release_after_shutdown(ticket);
+            } else {
+                // Nothing was sent, so there is nothing to release.
+                self.unregister(ticket);
+            }
+            return PendingRelease {
+                session: self.clone(),
+                progress: Progress::Done(Ok(())),
+            };
+        }
         let (session, ticket) = (self.clone(), ticket.clone());
         let mut release = unconstrained(async move {
             let outcome = release_with_retry(&session, &ticket).await;
@@ -136,7 +148,7 @@ async fn release_with_retry(session: &Session, ticket: &Ticket) -> Result<(), Lo
         let elapsed = started.elapsed();
         if was_used && !has_warned && (is_refused || elapsed >= patience) {
             has_warned = true;
-            telemetry::release_failed(&ticket.request.lock, &error);
+            (session.failures).release_failed(&ticket.request.lock, &error);
         }
         if elapsed >= lifetime || (is_refused && !was_used) {
             break;

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 use super::ticket::Ticket;
 use super::{RETRY_DELAY, Session};
 use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint};
-use crate::telemetry;
 
 const MAX_CONCURRENT_BATCHES: usize = 1000;
 
@@ -49,7 +48,7 @@ async fn renew_batch(backend: &dyn Backend, session: &Arc<Session>, tickets: &[A
             Ok(reply) => apply_renewal(session, ticket, reply, sent_at),
             // The next pass retries, until the lease expires.
             Err(error) if ticket.is_held() && !ticket.is_covered() => {
-                telemetry::renewal_failed(&ticket.request.lock, &error)
+                (session.failures).renewal_failed(&ticket.request.lock, &error)
             }
             Err(_) => {}
         }

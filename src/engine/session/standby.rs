@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const TOLERATED_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns a backend that works without the client's runtime. It is called on the background thread.
-pub type OpenStandby = Box<dyn Fn() -> Option<Arc<dyn Backend>> + Send + Sync>;
+pub type OpenStandby = Arc<dyn Fn() -> Option<Arc<dyn Backend>> + Send + Sync>;
 
 pub(super) struct Standby {
     open: OnceLock<OpenStandby>,
@@ -47,6 +47,10 @@ impl Session {
     /// Enables [`start_standby`](Self::start_standby). Only the first call has an effect.
     pub fn set_standby(&self, open: OpenStandby) {
         let _ = self.standby.open.set(open);
+    }
+
+    pub(super) fn standby_opener(&self) -> Option<&OpenStandby> {
+        self.standby.open.get()
     }
 
     pub fn expect_watchdog_within(&self, period: Duration) {

@@ -8,54 +8,72 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
+use crate::backend::credentials::PasswordSource;
 use crate::backend::net::{self, AddressRotation};
 use crate::backend::options::BackendOptions;
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, Result};
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 use crate::tls::TlsOptions;
-use crate::url::{HostPort, Password, Transport, Url};
+use crate::url::{HostPort, Transport, Url};
 
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
+const INCOMPLETE: &str = "incomplete credentials: expected both a user and a password, or neither";
+
 #[derive(Clone)]
 pub struct Credentials {
+    user: Option<String>,
+    password: PasswordSource,
+}
+
+/// The credentials of one authentication.
+pub struct Login {
     pub user: String,
-    pub password: Password,
+    pub password: String,
 }
 
 impl Credentials {
     pub fn from_url(url: &Url, options: &BackendOptions) -> Result<Option<Self>, ConnectError> {
         match (url.user.clone(), options.password.clone()) {
-            (Some(user), Some(password)) => Ok(Some(Self { user, password })),
+            (user @ Some(_), Some(password))
+            | (user, Some(password @ PasswordSource::Provider(_))) => {
+                Ok(Some(Self { user, password }))
+            }
             (None, None) => Ok(None),
-            _ => Err(ConnectError::invalid(
-                "incomplete credentials: expected both a user and a password, or neither",
-            )),
+            _ => Err(ConnectError::invalid(INCOMPLETE)),
         }
+    }
+
+    pub async fn login(&self) -> Result<Login> {
+        let current = self.password.credentials(self.user.as_deref()).await?;
+        Ok(Login {
+            user: (current.user).ok_or_else(|| BackendError::permanent(INCOMPLETE))?,
+            password: current.password,
+        })
     }
 }
 
 #[derive(Clone, Default)]
 pub struct Dialer {
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "any-tls")]
     tls: Option<TlsOptions>,
     rotation: AddressRotation,
 }
 
-#[cfg_attr(not(feature = "tls"), allow(unused_variables))]
+#[cfg_attr(not(feature = "any-tls"), allow(unused_variables))]
 impl Dialer {
     /// Consumes the URL's TLS options, if its scheme asks for TLS.
     pub fn from_url(url: &mut Url, transport: Transport) -> Result<Self, ConnectError> {
         match transport {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "any-tls")]
             Transport::Tls => Ok(Self {
                 tls: Some(TlsOptions::from_url(url)?),
                 rotation: AddressRotation::default(),
             }),
-            #[cfg(not(feature = "tls"))]
+            #[cfg(not(feature = "any-tls"))]
             Transport::Tls => Err(crate::backend::options::missing_feature("tls")),
             _ => Ok(Self::default()),
         }
@@ -68,7 +86,7 @@ impl Dialer {
             .connect_to_any(addresses)
             .await
             .map_err(transport_error)?;
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         if let Some(options) = &self.tls {
             // The files were valid at first, so they are probably being replaced.
             let mut config = options.client_config().map_err(transport_error)?;

@@ -21,6 +21,7 @@ pub use self::liveness::Liveness;
 use super::coordinator::{request_timeout, timed_out};
 use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{BackendError, Result};
+use crate::telemetry::ConnectionLog;
 use crate::url::HostPort;
 
 /// How long a connection must last to reset the backoff.
@@ -109,6 +110,9 @@ struct Supervisor<P> {
 impl<P: Protocol> Supervisor<P> {
     async fn run(mut self, state: watch::Sender<Option<Result<P::Client>>>) {
         let mut backoff = self.policy.backoff();
+        let log = ConnectionLog::default();
+        let members: Vec<_> = self.members.iter().map(ToString::to_string).collect();
+        let address = members.join(",");
         loop {
             state.send_replace(None);
             let connected = tokio::select! {
@@ -120,6 +124,7 @@ impl<P: Protocol> Supervisor<P> {
             let error = match connected {
                 Ok(Connected { client, mut driver }) => {
                     state.send_replace(Some(Ok(client.clone())));
+                    log.connected(&address);
                     tokio::select! {
                         error = &mut driver => error,
                         () = state.closed() => {
@@ -131,6 +136,7 @@ impl<P: Protocol> Supervisor<P> {
                 Err(error) => error,
             };
             tracing::debug!(%error, "connection failed");
+            error.clone().at(&address).log(&log);
             if connected_at.elapsed() >= STABLE_AFTER {
                 backoff.reset();
             } else {

@@ -36,6 +36,7 @@ pub use self::session::{Executor, SessionInfo};
 use super::config::Config;
 use super::events::EventSink;
 use crate::protocol::{BackendError, Event, Result};
+use crate::telemetry::ConnectionLog;
 
 /// How long a request waits for a reconnect before it fails and the engine decides about a retry.
 const RECONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -63,6 +64,8 @@ impl Connection {
         let supervisor = Supervisor {
             connector: Connector::new(config, events),
             state: sender,
+            address: address.clone(),
+            log: ConnectionLog::default(),
         };
         Self {
             address,
@@ -135,6 +138,8 @@ impl Drop for Connection {
 struct Supervisor {
     connector: Connector,
     state: watch::Sender<State>,
+    address: String,
+    log: ConnectionLog,
 }
 
 impl Supervisor {
@@ -154,6 +159,7 @@ impl Supervisor {
             });
             let _ = self.state.send_replace(Ok(handle.clone()));
             events.send(Event::Reconnected);
+            self.log.connected(&self.address);
 
             let mut dispatcher = Dispatcher::new(&session.executor, &handle, queue, &events);
             // Report the error before the jobs are dropped, so that their callers can read it.
@@ -175,6 +181,7 @@ impl Supervisor {
     }
 
     fn report(&self, error: BackendError) {
+        error.clone().at(&self.address).log(&self.log);
         let _ = self.state.send_replace(Err(match error {
             // The configuration has worked before, so assume that credentials are being rotated.
             BackendError::Permanent(message) if self.connector.has_connected => {

@@ -41,7 +41,7 @@ pub struct Session {
 
 impl Session {
     /// Negotiates TLS and authenticates. Credentials are read anew, to pick up rotated ones.
-    #[cfg_attr(not(feature = "tls"), allow(unused_variables))]
+    #[cfg_attr(not(feature = "any-tls"), allow(unused_variables))]
     pub async fn start(
         socket: Socket,
         host: &str,
@@ -51,10 +51,14 @@ impl Session {
     ) -> Result<Self, StartupError> {
         let mut startup = config.startup.clone();
         startup.ssl_mode(ssl_mode);
-        if let Some(password) = &config.password {
-            startup.password(password());
+        if let Some(source) = &config.password {
+            let credentials = source.credentials(None).await?;
+            if let Some(user) = credentials.user {
+                startup.user(user);
+            }
+            startup.password(credentials.password);
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         let tls = {
             use tokio_postgres::tls::MakeTlsConnect;
             let options = &config.encryption.tls;
@@ -65,7 +69,7 @@ impl Session {
             MakeTlsConnect::<Socket>::make_tls_connect(&mut factory, options.server_name(host))
                 .map_err(|error| BackendError::Permanent(error.to_string()))?
         };
-        #[cfg(not(feature = "tls"))]
+        #[cfg(not(feature = "any-tls"))]
         let tls = tokio_postgres::NoTls;
 
         let state = socket.state();

@@ -29,6 +29,7 @@ use tokio::task::{AbortHandle, unconstrained};
 use tokio::time::timeout;
 
 use super::pubsub::{Message, subscribe_command};
+use crate::backend::credentials::Credentials;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::Endpoint;
@@ -75,10 +76,11 @@ pub struct Subscription {
 impl Driver {
     pub async fn connect(
         server: &ServerConfig,
+        credentials: Option<&Credentials>,
         endpoint: &Endpoint,
         channels: &[&str],
     ) -> Result<(Self, Subscription), String> {
-        let client = build_client(server, endpoint)?;
+        let client = build_client(server, credentials, endpoint)?;
         // Not `Client::init`, which would leak the task if this future were cancelled.
         let (messages, commands) = (client.message_rx(), Arc::<Commands>::default());
         let stalls = runtime::watch_stalls();
@@ -268,8 +270,12 @@ async fn abandon_if_stranded(
     commands.abandoned.notify_waiters();
 }
 
-fn build_client(server: &ServerConfig, endpoint: &Endpoint) -> Result<Client, String> {
-    #[cfg(feature = "tls")]
+fn build_client(
+    server: &ServerConfig,
+    credentials: Option<&Credentials>,
+    endpoint: &Endpoint,
+) -> Result<Client, String> {
+    #[cfg(feature = "any-tls")]
     let tls = server
         .tls
         .as_ref()
@@ -278,18 +284,18 @@ fn build_client(server: &ServerConfig, endpoint: &Endpoint) -> Result<Client, St
         .map_err(|error| error.to_string())?;
     // With RESP3, fred sends the password in HELLO, and a server without HELLO echoes it in its
     // error. With RESP2 and no password, fred sends PING, which the ACL may deny.
-    let version = if server.password.is_some() {
+    let version = if credentials.is_some() {
         RespVersion::RESP2
     } else {
         RespVersion::RESP3
     };
     let config = Config {
         server: target(server, endpoint),
-        username: server.user.clone(),
-        password: server.password.as_ref().map(|password| password()),
+        username: credentials.and_then(|it| it.user.clone()),
+        password: credentials.map(|it| it.password.clone()),
         database: server.database,
         version,
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "any-tls")]
         tls: tls.map(|tls| config::TlsConnector::from(tls).into()),
         ..Config::default()
     };
@@ -318,7 +324,7 @@ fn build_client(server: &ServerConfig, endpoint: &Endpoint) -> Result<Client, St
     ))
 }
 
-#[cfg_attr(not(feature = "tls"), allow(unused_variables))]
+#[cfg_attr(not(feature = "any-tls"), allow(unused_variables))]
 fn target(settings: &ServerConfig, endpoint: &Endpoint) -> config::ServerConfig {
     let endpoint = match endpoint {
         Endpoint::Unix(path) => return config::ServerConfig::Unix { path: path.clone() },
@@ -326,7 +332,7 @@ fn target(settings: &ServerConfig, endpoint: &Endpoint) -> config::ServerConfig 
     };
     // Not a struct literal: the fields depend on fred's features, which an application can enable.
     let server = config::Server::new(endpoint.address.ip().to_string(), endpoint.address.port());
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "any-tls")]
     let server = config::Server {
         tls_server_name: settings
             .tls

@@ -17,6 +17,7 @@ use tokio::task::unconstrained;
 use tokio::time::timeout;
 
 use super::pubsub::{Message, subscribe_command};
+use crate::backend::credentials::Credentials;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
@@ -41,30 +42,32 @@ pub struct Subscription {
 impl Driver {
     pub async fn connect(
         server: &ServerConfig,
+        credentials: Option<&Credentials>,
         endpoint: &Endpoint,
         channels: &[&str],
     ) -> Result<(Self, Subscription), String> {
+        let info = &connection_info(server, credentials);
         let to_text = |error| io_error_text(&error);
         match endpoint {
             Endpoint::Unix(path) => {
                 let stream = UnixStream::connect(path).await.map_err(to_text)?;
-                Self::handshake(stream, server, channels).await
+                Self::handshake(stream, info, channels).await
             }
             Endpoint::Tcp(endpoint) => {
                 let stream = connect_tcp(endpoint).await.map_err(to_text)?;
-                #[cfg(feature = "tls")]
+                #[cfg(feature = "any-tls")]
                 if let Some(tls) = &server.tls {
                     let stream = start_tls(stream, tls, endpoint).await.map_err(to_text)?;
-                    return Self::handshake(stream, server, channels).await;
+                    return Self::handshake(stream, info, channels).await;
                 }
-                Self::handshake(stream, server, channels).await
+                Self::handshake(stream, info, channels).await
             }
         }
     }
 
     async fn handshake<S>(
         stream: S,
-        server: &ServerConfig,
+        info: &RedisConnectionInfo,
         channels: &[&str],
     ) -> Result<(Self, Subscription), String>
     where
@@ -77,10 +80,9 @@ impl Driver {
             .set_pipeline_buffer_size(PIPELINE_BUFFER_SIZE)
             .set_push_sender(sender);
         let handshake = async {
-            let (connection, io) =
-                MultiplexedConnection::new_with_config(&connection_info(server), stream, config)
-                    .await
-                    .map_err(error_text)?;
+            let (connection, io) = MultiplexedConnection::new_with_config(info, stream, config)
+                .await
+                .map_err(error_text)?;
             let io_task = runtime::spawn(io);
             let driver = Self {
                 connection: connection.clone(),
@@ -162,7 +164,7 @@ async fn connect_tcp(endpoint: &TcpEndpoint) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 async fn start_tls(
     stream: TcpStream,
     tls: &crate::tls::TlsOptions,
@@ -176,17 +178,20 @@ async fn start_tls(
         .await
 }
 
-fn connection_info(server: &ServerConfig) -> RedisConnectionInfo {
+fn connection_info(
+    server: &ServerConfig,
+    credentials: Option<&Credentials>,
+) -> RedisConnectionInfo {
     let mut info = RedisConnectionInfo::default()
         .set_protocol(ProtocolVersion::RESP3)
         .set_db(server.database.unwrap_or(0).into())
         // CLIENT SETINFO would need another ACL permission.
         .set_skip_set_lib_name();
-    if let Some(user) = &server.user {
+    if let Some(user) = credentials.and_then(|it| it.user.as_ref()) {
         info = info.set_username(user);
     }
-    if let Some(password) = &server.password {
-        info = info.set_password(password());
+    if let Some(credentials) = credentials {
+        info = info.set_password(&credentials.password);
     }
     info
 }

@@ -6,6 +6,6 @@ mod connecting;
 mod harness;
 mod operations;
 mod reconnecting;
-#[cfg(feature = "tls")]
+#[cfg(feature = "any-tls")]
 mod tls;
 mod urls;

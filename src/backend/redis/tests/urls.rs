@@ -69,7 +69,10 @@ fn parses_address_database_and_credentials() {
         assert_eq!(config.database, database, "{url}");
         assert_eq!(config.user.as_deref(), user.flatten(), "{url}");
         assert_eq!(
-            config.password.map(|provider| provider()).as_deref(),
+            (config.password)
+                .map(|source| futures_executor::block_on(source.credentials(None)))
+                .map(|credentials| credentials.unwrap().password)
+                .as_deref(),
             password,
             "{url}"
         );
@@ -134,6 +137,6 @@ fn rejects_invalid_urls_without_echoing_a_possible_password() {
 #[test]
 fn tls_url_is_rejected_without_the_tls_feature() {
     for url in ["rediss://h", "valkeys://h:6380/1"] {
-        assert_eq!(parse(url).is_ok(), cfg!(feature = "tls"));
+        assert_eq!(parse(url).is_ok(), cfg!(feature = "any-tls"));
     }
 }

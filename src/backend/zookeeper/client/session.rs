@@ -108,13 +108,13 @@ impl Protocol for Connector {
         // Servers that have lost data never report the expiry: they disconnect because of our zxid.
         self.previous
             .take_if(|client| client.liveness.idle_time() > client.session.timeout);
+        let login = self.settings.login().await?;
         loop {
             let mut socket = Socket::new(self.settings.dialer.dial(member, None).await?);
             let Some(session) = self.open_session(&mut socket).await? else {
                 self.previous.take().ok_or(Error::SessionExpired)?;
                 continue;
             };
-            let login = self.settings.login();
             Self::authenticate(&mut socket, login.as_deref()).await?;
             let Connected { client, driver } =
                 socket.into_client(member, session, self.last_zxid(), &self.settings);
@@ -148,7 +148,7 @@ impl Client {
             .open_session(&mut socket)
             .await?
             .ok_or(Error::SessionExpired)?;
-        Connector::authenticate(&mut socket, settings.login().as_deref()).await?;
+        Connector::authenticate(&mut socket, settings.login().await?.as_deref()).await?;
         let padding = Encoder::zeroes(size - REQUEST_HEADER_BYTES);
         let ping = Encoder::default().request(PING_XID, OpCode::Ping, &padding);
         if socket.exchange(ping).await.is_err() {
@@ -165,7 +165,7 @@ impl Client {
 async fn await_rotation(client: Arc<Client>, settings: Settings, login: Option<String>) {
     loop {
         client.denied.notified().await;
-        if settings.login() != login {
+        if settings.login().await.is_ok_and(|current| current != login) {
             return;
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::backend::ephemeral::transport::{Credentials, Dialer};
+use crate::protocol::Result;
 
 const DEFAULT_JUTE_MAXBUFFER: usize = 0xF_FFFF;
 
@@ -26,8 +27,11 @@ impl Settings {
     }
 
     /// Returns `<user>:<password>`, with the provider's current password.
-    pub(super) fn login(&self) -> Option<String> {
-        let Credentials { user, password } = self.credentials.as_ref()?;
-        Some(format!("{user}:{}", password()))
+    pub(super) async fn login(&self) -> Result<Option<String>> {
+        let Some(credentials) = &self.credentials else {
+            return Ok(None);
+        };
+        let login = credentials.login().await?;
+        Ok(Some(format!("{}:{}", login.user, login.password)))
     }
 }

@@ -115,7 +115,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        if self.release_on_drop.load(Relaxed) && !self.session.is_runtime_gone() {
+        if self.release_on_drop.load(Relaxed) {
             self.session.release(&self.ticket);
         }
     }

@@ -63,6 +63,12 @@ impl Ticket {
         state.user.is_some() && !state.is_ended()
     }
 
+    /// Returns whether a task or thread uses the hold, or did when the ticket ended.
+    pub fn has_guard(&self) -> bool {
+        let user = self.state.lock_unpoisoned().user;
+        matches!(user, Some(User::Task(_) | User::Thread(_))) && !self.is_volume()
+    }
+
     pub fn is_release_sent(&self) -> bool {
         self.releases_sent.load(Relaxed) > 0
     }

@@ -1,0 +1,203 @@
+//! Releases what a program leaves behind when it exits without `close`.
+//!
+//! | Exit | Who sends the releases |
+//! |---|---|
+//! | The client's runtime shuts down | The background thread, through the standby connection |
+//! | A synchronous program drops its last `Client` | The client itself, whose runtime keeps running |
+//!
+//! A hold whose guard still exists is released only when that guard is dropped, because its work
+//! may be running on another thread. Destructors block until the backend has replied, within an
+//! [`ExitBudget`].
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+use std::{mem, thread};
+
+use futures_util::stream::{self, StreamExt};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::{sleep, timeout};
+
+use super::Session;
+use super::standby::OpenStandby;
+use super::ticket::Ticket;
+use crate::protocol::{Backend, BackendError, Operation, Request, Result};
+use crate::runtime::{self, EXIT_TIMEOUT, ExitBudget};
+use crate::sync::MutexExt;
+
+/// A runtime drops its tasks one by one, and a round trip for each guard would exhaust the budget.
+/// So only this many of the last guards wait. A few, because some guards are never dropped.
+const AWAITED_GUARDS: usize = 16;
+
+const MAX_CONCURRENT_RELEASES: usize = 1000;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+pub(super) struct Exit {
+    budget: Arc<ExitBudget>,
+    /// The sequence numbers of the tickets whose guards have outlived the runtime.
+    in_use: Mutex<BTreeSet<u64>>,
+    jobs: Mutex<Option<UnboundedSender<Job>>>,
+}
+
+enum Job {
+    Release(Box<Request>),
+    /// Dropped when the releases before it have finished.
+    Barrier(#[allow(dead_code, reason = "only dropped")] mpsc::Sender<()>),
+}
+
+impl Exit {
+    pub fn new() -> Self {
+        Self {
+            budget: ExitBudget::of(&Handle::current()),
+            in_use: Mutex::default(),
+            jobs: Mutex::default(),
+        }
+    }
+}
+
+impl Session {
+    /// Closes the client because its runtime has shut down, and releases the unused tickets.
+    pub(in crate::engine) fn on_runtime_gone(&self) {
+        self.is_runtime_gone.store(true, Relaxed);
+        let tickets = self.shut_down();
+        let mut in_use = self.exit.in_use.lock_unpoisoned();
+        for ticket in tickets {
+            if ticket.has_guard() && !ticket.is_release_sent() {
+                in_use.insert(ticket.sequence);
+            } else {
+                self.release_in_background(&ticket);
+            }
+        }
+        drop(in_use);
+        self.wait_for_background();
+    }
+
+    /// Releases a ticket whose guard has outlived the runtime.
+    pub(super) fn release_after_shutdown(&self, ticket: &Ticket) {
+        let mut in_use = self.exit.in_use.lock_unpoisoned();
+        if !in_use.remove(&ticket.sequence) {
+            return;
+        }
+        self.release_in_background(ticket);
+        let remaining = in_use.len();
+        drop(in_use);
+        if remaining < AWAITED_GUARDS {
+            self.wait_for_background();
+        }
+    }
+
+    /// In a synchronous program, gives up the holds that are only retained or cached, and waits for
+    /// all releases. The client stays open, because its locks and guards may outlive it.
+    pub fn release_unused(self: &Arc<Self>) {
+        if !runtime::is_fallback(&self.runtime) {
+            return;
+        }
+        let is_unused = |ticket: &Ticket| ticket.is_held() && !ticket.has_guard();
+        let unused = self.tickets_where(is_unused);
+        for ticket in &unused {
+            ticket.on_contended();
+            self.yield_to_writer(ticket);
+            if ticket.is_volume() {
+                // Entries that are still loading must end before a writer can revoke them.
+                ticket.end();
+                self.for_each_ticket(Ticket::follow_volume);
+                self.release(ticket);
+            }
+        }
+        // A task must not block, least of all on the worker that sends the releases.
+        if tokio::task::try_id().is_none() {
+            self.block_while(|| unused.iter().any(|ticket| is_unused(ticket)));
+            self.block_while(|| self.any_ticket(Ticket::is_release_sent));
+        }
+    }
+
+    fn block_while(&self, condition: impl Fn() -> bool) {
+        self.exit.budget.spend(|limit| {
+            let started = Instant::now();
+            while condition() && started.elapsed() < limit {
+                thread::sleep(POLL_INTERVAL);
+            }
+        });
+    }
+
+    fn release_in_background(&self, ticket: &Ticket) {
+        // A client that has never connected has sent nothing.
+        let Some(open) = self.standby_opener().filter(|_| self.has_connected()) else {
+            return;
+        };
+        let mut jobs = self.exit.jobs.lock_unpoisoned();
+        let release = || Job::Release(Box::new(ticket.request.clone()));
+        if jobs.as_ref().is_none_or(|it| it.send(release()).is_err()) {
+            let (sender, receiver) = unbounded_channel();
+            let _ = jobs.insert(sender).send(release());
+            let client_id = self.config.client_id.clone();
+            runtime::background().spawn(send_releases(open.clone(), client_id, receiver));
+        }
+    }
+
+    fn wait_for_background(&self) {
+        let Some(jobs) = self.exit.jobs.lock_unpoisoned().clone() else {
+            return;
+        };
+        let (barrier, passed) = mpsc::channel();
+        let _ = jobs.send(Job::Barrier(barrier));
+        (self.exit.budget).spend(|limit| _ = passed.recv_timeout(limit));
+    }
+}
+
+impl Drop for Session {
+    /// Tickets remain only if a runtime that shuts down drops their releases before the watchdog.
+    fn drop(&mut self) {
+        let tickets = mem::take(&mut *self.tickets.lock_unpoisoned());
+        for ticket in tickets.values() {
+            self.release_in_background(ticket);
+        }
+        self.wait_for_background();
+    }
+}
+
+/// Runs until the backend fails, or no further job arrives.
+async fn send_releases(open: OpenStandby, client_id: String, mut jobs: UnboundedReceiver<Job>) {
+    let Some(backend) = open() else {
+        return;
+    };
+    // The first ping detects what the server supports.
+    if retry(|| backend.ping(&client_id)).await.is_none() {
+        return;
+    }
+    let mut batch = Vec::new();
+    loop {
+        match timeout(EXIT_TIMEOUT, jobs.recv_many(&mut batch, usize::MAX)).await {
+            Ok(0) => return,
+            Ok(_) => release_all(&*backend, mem::take(&mut batch)).await,
+            Err(_) => jobs.close(),
+        }
+    }
+}
+
+async fn release_all(backend: &dyn Backend, batch: Vec<Job>) {
+    stream::iter(&batch)
+        .for_each_concurrent(MAX_CONCURRENT_RELEASES, |job| async move {
+            if let Job::Release(request) = job {
+                retry(|| backend.call(Operation::Release, request)).await;
+            }
+        })
+        .await;
+}
+
+/// Gives up at once if the server is down, so that it does not delay the exit.
+async fn retry<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Option<T> {
+    let started = Instant::now();
+    loop {
+        match call().await {
+            Err(error @ BackendError::Transient(_))
+                if !error.is_connection_refused() && started.elapsed() < EXIT_TIMEOUT =>
+            {
+                sleep(POLL_INTERVAL).await
+            }
+            result => return result.ok(),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! What an outage logs.
+
+use futures_util::future::try_join_all;
+use lockwright::{Client, LockError};
+use tokio::time::sleep;
+
+use crate::support::logs;
+use crate::support::proxy::Proxy;
+use crate::support::server::Server;
+use crate::support::time::eventually;
+use crate::{Result, SECOND};
+
+fn lines_with(text: &str) -> Vec<String> {
+    let mut lines = logs::thread_lines();
+    lines.retain(|line| line.contains(text));
+    lines
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_logs_the_connection_each_lost_guard_and_summaries() -> Result {
+    let _collecting = logs::collect();
+    let client = Client::connect("memory://").await?;
+    let _guards = try_join_all((0..100).map(|n| client.lock(n.to_string()).lock())).await?;
+    client.faults()?.start_outage();
+    sleep(60 * SECOND).await;
+    client.faults()?.end_outage();
+    sleep(20 * SECOND).await;
+
+    assert_eq!(lines_with("lost the connection").len(), 1);
+    assert_eq!(lines_with("connected to the lock backend").len(), 1);
+    assert_eq!(lines_with("the lock is lost").len(), 100);
+    let warnings = lines_with("WARN");
+    assert!(warnings.len() < 110, "{warnings:#?}");
+    let count = |line: &String| {
+        line.rsplit_once("count=")
+            .unwrap()
+            .1
+            .parse::<u32>()
+            .unwrap()
+    };
+    let releases = lines_with("release failed");
+    assert_eq!(
+        releases.iter().map(count).sum::<u32>(),
+        100,
+        "{releases:#?}"
+    );
+    assert!(lines_with("renewal failed").iter().map(count).sum::<u32>() > 1000);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn disconnect_and_reconnect_are_logged_once() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    let _collecting = logs::collect();
+    let client = Client::connect(proxy.url()).await?;
+    proxy.refuse(true);
+    proxy.disconnect();
+    for _ in 0..2 {
+        assert!(client.ping().await.is_err());
+    }
+    proxy.refuse(false);
+    eventually("the reconnect", || !lines_with("INFO").is_empty()).await;
+
+    let lines = lines_with("lockwright::connection");
+    let address = format!("127.0.0.1:{}", proxy.port());
+    assert!(
+        matches!(&lines[..], [down, up] if down.starts_with("WARN") && up.starts_with("INFO")),
+        "{lines:#?}"
+    );
+    assert!(lines.iter().all(|line| line.contains(&address)));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_runs_inside_the_hold_span() -> Result {
+    let _collecting = logs::collect();
+    let client = Client::connect("memory://").await?;
+    let work = async || {
+        tracing::info_span!("before").in_scope(|| {});
+        sleep(SECOND).await;
+        tracing::info_span!("after").in_scope(|| {});
+        Ok::<_, LockError>(())
+    };
+    client.lock("a").call(|_| work()).await?;
+    client.lock("a").await?.run(work()).await??;
+    tracing::info_span!("outside").in_scope(|| {});
+
+    let lines = lines_with("INFO");
+    let is_inside = |line: &&String| line.contains("< DEBUG hold lock=\"a\" token=");
+    assert_eq!(lines.iter().take_while(is_inside).count(), 4, "{lines:#?}");
+    assert_eq!(lines[4..], ["INFO outside"]);
+    Ok(())
+}
+
+#[test]
+fn blocking_work_runs_inside_the_hold_span() -> Result {
+    let _collecting = logs::collect();
+    let client = lockwright::block_on(Client::connect("memory://"))?;
+    client.lock("a").blocking_call(|_| {
+        tracing::info_span!("work").in_scope(|| {});
+        Ok::<_, LockError>(())
+    })?;
+    assert_eq!(lines_with("INFO work < DEBUG hold lock=\"a\"").len(), 1);
+    Ok(())
+}
