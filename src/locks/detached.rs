@@ -13,7 +13,7 @@ use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
 use crate::engine::{self, Acquire, Complete, KeptName, LockTable};
 use crate::error::LockError;
-use crate::protocol::{Feature, Kind};
+use crate::protocol::{Feature, Kind, TicketTags};
 use crate::runtime::with_timers;
 
 /// A held lock without a guard, created by [`Guard::detach`].
@@ -42,7 +42,7 @@ impl Guard {
     /// Detaches the lock from this client, so that another process can resume it without a gap.
     ///
     /// The lock is not renewed while detached, and expires after `time` (at most 24 hours) unless
-    /// it is resumed. The token and lease carry over, and `max_hold` does not. The resumed lock
+    /// it is resumed. The token, lease and label carry over, and `max_hold` does not. The resumed lock
     /// belongs to the [`Owner`](crate::Owner) that resumes it, if any.
     ///
     /// # Errors
@@ -113,6 +113,7 @@ impl Detached {
         entries.sort_by(|left, right| left.name.cmp(&right.name));
         let mut lock = Lock::new(self.kind, entries.clone());
         lock.options.lease = self.lease_ms.map(Duration::from_millis);
+        lock.options.tags.label = (names.first()).and_then(|it| TicketTags::of(&it.ticket).label);
         if self.kind.is_semaphore() {
             lock.options.weight = self.permits;
         }

@@ -23,7 +23,7 @@ use crate::runtime::with_timers;
 use crate::telemetry::{WaitOutcome, WaitSpan};
 
 /// Stands in for an unlimited wait without overflowing `Instant`.
-const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
 /// A distributed lock that has not been acquired yet.
 ///
@@ -57,7 +57,7 @@ const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 pub struct Lock {
     entries: PerName<Arc<LockEntry>>,
     selection: Selection,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     pub(super) options: LockOptions,
 }
 
@@ -174,104 +174,9 @@ impl Lock {
         }
     }
 
-    /// Limits the wait for the lock. A `limit` of zero makes a single attempt.
-    ///
-    /// Acquiring then fails with [`LockError::TimedOut`], or returns `Ok(None)` from the methods
-    /// that start with `try_`. To limit how long the lock is held, use [`max_hold`](Lock::max_hold).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # use lockwright::LockError;
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let report = client.lock("report").timeout(Duration::from_millis(100));
-    /// let _busy = report.lock().await?;
-    /// assert!(matches!(report.await, Err(LockError::TimedOut { .. })));
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn timeout(mut self, limit: Duration) -> Self {
-        self.timeout = limit.min(MAX_WAIT);
-        self
-    }
-
-    /// Sets how many permits of a [`semaphore`](crate::Client::semaphore) to acquire atomically.
-    ///
-    /// Smaller requests do not overtake a larger one in the queue. Acquiring fails with
-    /// [`LockError::Refused`] if `permits` is out of range or the lock is not a semaphore.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let workers = client.semaphore("workers", 8);
-    /// let _large_job = workers.clone().weight(6).await?;
-    /// assert!(workers.weight(3).try_lock().await?.is_none());
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[doc(alias = "acquire_many")]
-    pub fn weight(mut self, permits: u32) -> Self {
-        self.options.weight = permits;
-        self
-    }
-
-    /// Overrides the client's [lease](crate::Connect::lease) for this lock.
-    ///
-    /// The lease bounds how long a crashed holder blocks others, and how long an outage a live
-    /// holder survives. A re-entry keeps the outer lease. Acquiring fails with
-    /// [`LockError::Refused`] outside 1 s to 24 h, and on Redlock, etcd and ZooKeeper.
-    pub fn lease(mut self, length: Duration) -> Self {
-        self.options.lease = Some(length);
-        self
-    }
-
-    /// Limits how long the lock is held: the guard is lost `limit` after it was acquired.
-    ///
-    /// Use this to keep a hung task from holding a lock indefinitely. It disables local handoff.
-    /// The re-entries of a `with` end together with it.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let report = client.lock("report").max_hold(Duration::from_secs(3600));
-    /// let hung_work = std::future::pending::<()>();
-    /// assert!(report.await?.run(hung_work).await.is_err());
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn max_hold(mut self, limit: Duration) -> Self {
-        self.options.max_hold = Some(limit);
-        self
-    }
-
-    /// Reports the number of waiters ahead in the queue, on joining it and then periodically
-    /// (normally every 1.5 s).
-    ///
-    /// Holders are not counted. `callback` must not block. This disables local handoff.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let jobs = client.fair_lock("jobs");
-    /// let _guard = jobs.on_wait(|ahead| println!("{ahead} waiters ahead")).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn on_wait(mut self, callback: impl Fn(u64) + Send + Sync + 'static) -> Self {
-        self.options.on_wait = Some(Arc::new(callback));
+    /// Applies a modifier to every name.
+    pub(super) fn configure(mut self, change: impl Fn(&mut LockOptions)) -> Self {
+        change(&mut self.options);
         self
     }
 

@@ -13,6 +13,7 @@ mod fenced;
 mod guard;
 mod held;
 mod lock;
+mod modifiers;
 mod permits;
 mod rw_lock;
 mod scoped;

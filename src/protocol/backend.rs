@@ -6,12 +6,12 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::Check;
 use super::capabilities::{Capabilities, Feature};
 use super::error::Result;
 use super::inspect::LockInfo;
 use super::reply::{Event, Reply};
 use super::request::{Operation, Request};
+use super::{Check, TicketAlphabet};
 use crate::clock::{self, Clock};
 
 /// An opened backend and the stream of its events.
@@ -90,6 +90,10 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns whether one server stores both locks, as far as the client knows.
     fn is_same_shard(&self, _name: &str, _other: &str) -> bool {
         true
+    }
+
+    fn ticket_alphabet(&self) -> TicketAlphabet {
+        TicketAlphabet::Base64
     }
 
     /// Checks connectivity and permissions by revoking a ticket that does not exist.

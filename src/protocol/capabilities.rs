@@ -31,6 +31,8 @@ pub enum Feature {
     Resize,
     /// `Backend::delete_fenced`.
     FencedDelete,
+    /// Readers and writers wait in one FIFO queue.
+    FairRwLocks,
 }
 
 /// A backend's description of itself. Callers check it before they send a request.
@@ -76,6 +78,7 @@ impl Capabilities {
             Feature::Transfer => "detach or release_permits (use Redis, PostgreSQL or MySQL)",
             Feature::Resize => "resize (drain the semaphore, then declare the new size)",
             Feature::FencedDelete => "deleting a fenced value (set an empty one)",
+            Feature::FairRwLocks => "fair read and write locks (use fair_lock, or native keys)",
             Feature::KeptHolds => "keep_for (record the completed work in a fenced value)",
             Feature::ContentionEvents => {
                 "cached values or keep_free (acquire the lock for each access)"

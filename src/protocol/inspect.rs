@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Serialize, Serializer};
 
-use super::ALL_PERMITS;
+use super::{ALL_PERMITS, TicketTags};
 use crate::owner::Owner;
 
 /// A snapshot of a lock's holders and waiters. Times are serialized as milliseconds.
@@ -30,8 +30,11 @@ pub struct TicketInfo {
     /// The client's name and a random suffix. Ends in `/kept` for a hold left by `keep_for`.
     pub client: String,
     /// The ID of the tokio task that created the ticket. After a local handoff, a different task of
-    /// the same client holds the lock.
+    /// the same client holds the lock. `None` if the ticket has a label.
     pub task: Option<u64>,
+    /// The text given to [`Lock::label`](crate::Lock::label). It can contain any character, so
+    /// escape it for display.
+    pub label: Option<String>,
     /// The owner that requested the lock. `Debug` and `Serialize` show only a prefix.
     #[serde(serialize_with = "serialize_redacted")]
     pub owner: Option<Owner>,
@@ -57,6 +60,7 @@ impl TicketInfo {
             ticket: ticket.to_owned(),
             client: client.to_owned(),
             task: task.parse().ok(),
+            label: TicketTags::of(ticket).label.as_deref().map(str::to_owned),
             owner: Owner::decode(owner).filter(|_| owner != ticket),
             since: UNIX_EPOCH + Duration::from_micros(micros.parse().unwrap_or_default()),
             permits: if limit == ALL_PERMITS { 1 } else { permits },

@@ -20,6 +20,7 @@ mod inspect;
 mod reply;
 mod request;
 pub mod volume;
+mod ticket_id;
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ pub use error::{BackendError, Result};
 pub use inspect::{LockInfo, TicketInfo, matches_pattern};
 pub use reply::{Event, Grant, Reply};
 pub use request::{Kind, Operation, Request, TokenHint};
+pub use ticket_id::{MAX_LABEL_BYTES, PAUSE_TICKET, TicketAlphabet, TicketTags};
 
 /// The longest initial lease of a lock that the backend hands off to a waiter.
 ///

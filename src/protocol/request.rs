@@ -66,8 +66,8 @@ pub enum TokenHint {
 pub struct Request {
     /// The lock's name, without the namespace.
     pub lock: Arc<str>,
-    /// The unique ID of the attempt: `<client>:<sequence>[.<task>]`. The sequence number is also
-    /// the creation time, in microseconds since the Unix epoch.
+    /// The unique ID of the attempt: `<client>:<sequence>`, with its [tags](super::TicketTags). The
+    /// sequence number is also the creation time, in microseconds since the Unix epoch.
     pub ticket: Arc<str>,
     pub kind: Kind,
     /// The number of permits requested, out of `limit`.

@@ -1,8 +1,8 @@
-//! The fair lock: FIFO order and queue positions.
+//! Fair locks of every kind: FIFO order and queue positions.
 
 use std::sync::{Arc, Mutex};
 
-use lockwright::Client;
+use lockwright::{Client, Guard, Lock};
 
 use crate::Result;
 use crate::harness::{Backend, wait_for_waiters, with_timeout};
@@ -37,4 +37,40 @@ pub async fn waiters_acquire_in_fifo_order(backend: &Backend) -> Result {
     assert_eq!(*order.lock().unwrap(), (0..30).collect::<Vec<_>>());
     assert_eq!(positions.lock().unwrap()[0], 29);
     Ok(())
+}
+
+/// Queues `locks` one by one behind `blocker`, releases it, and expects them to enter in order.
+async fn assert_fifo(client: &Client, blocker: Guard, locks: impl Iterator<Item = Lock>) -> Result {
+    let (order, mut tasks) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
+    for (n, lock) in locks.enumerate() {
+        let order = order.clone();
+        tasks.push(tokio::spawn(
+            lock.with(move |_| async move { order.lock().unwrap().push(n) }),
+        ));
+        wait_for_waiters(client, "a", n + 1).await?;
+    }
+    let expected = Vec::from_iter(0..tasks.len());
+    blocker.unlock().await?;
+    for task in tasks {
+        with_timeout(task).await??;
+    }
+    assert_eq!(*order.lock().unwrap(), expected);
+    Ok(())
+}
+
+pub async fn fair_pool_admits_tasks_in_fifo_order(backend: &Backend) -> Result {
+    let clients: [Client; 2] = backend.clients().await;
+    let pool = |n: usize| clients[n / 4 % 2].semaphore("a", 3).fair();
+    // With one permit to pass on, the order of entry is the order of the grants.
+    let _others = pool(0).weight(2).await?;
+    assert_fifo(&clients[0], pool(0).await?, (0..16).map(pool)).await
+}
+
+pub async fn fair_readers_and_writers_keep_their_order(backend: &Backend) -> Result {
+    let clients: [Client; 2] = backend.clients().await;
+    let lock = |n: usize| match clients[n / 4 % 2].rw_lock("a") {
+        lock if n % 3 == 2 => lock.read().fair(),
+        lock => lock.write().fair(),
+    };
+    assert_fifo(&clients[0], lock(0).await?, (0..16).map(lock)).await
 }

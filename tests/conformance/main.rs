@@ -31,6 +31,7 @@ mod handoff;
 mod identity;
 mod keep_for;
 mod keyed_cache;
+mod label;
 mod lease;
 mod limits;
 mod lock;

@@ -20,6 +20,14 @@ macro_rules! all_cases {
             ],
             fair_lock: [
                 waiters_acquire_in_fifo_order,
+                fair_pool_admits_tasks_in_fifo_order,
+                fair_readers_and_writers_keep_their_order,
+            ],
+            label: [
+                holders_and_waiters_show_their_labels,
+                label_is_any_text_of_limited_size,
+                label_survives_a_downgrade,
+                label_survives_a_detach,
             ],
             cancellation: [
                 cancelled_acquires_leak_nothing,
@@ -194,6 +202,8 @@ backend!(#[ignore = "needs etcd"] etcd, Setup::Shared(Service::etcd), unsupporte
     keyed_cache::idle_cache_gives_way_to_an_upgrade,
     keyed_cache::crashed_reader_blocks_writers_for_one_lease,
     keyed_cache::live_reader_keeps_its_entries_beyond_one_lease,
+    label::label_survives_a_detach,
+    label::label_survives_a_downgrade,
     lease::lock_has_its_own_lease,
     permits::partial_release_admits_a_waiter,
     permits::resize_with_another_size_is_refused,
@@ -216,6 +226,8 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
     election::campaign_spares_an_unrelated_value,
     election::observers_follow_the_leader,
     exit::exit_releases_cached_and_retained_locks,
+    fair_lock::fair_pool_admits_tasks_in_fifo_order,
+    fair_lock::fair_readers_and_writers_keep_their_order,
     fenced::deleted_value_still_rejects_stale_tokens,
     fenced::stale_token_is_rejected,
     keyed_cache::cancelled_write_leaves_no_stale_value,
@@ -226,6 +238,7 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
     keyed_cache::idle_cache_gives_way_to_an_upgrade,
     keyed_cache::next_caller_replaces_a_failed_load,
     keyed_cache::write_invalidates_one_key,
+    label::label_survives_a_detach,
     lock::keep_free_retains_an_idle_lock,
     permits::available_permits_counts_weights,
     permits::partial_release_admits_a_waiter,
@@ -252,6 +265,8 @@ backend!(#[ignore = "needs ZooKeeper"] zookeeper, Setup::Shared(Service::zookeep
     keyed_cache::idle_cache_gives_way_to_an_upgrade,
     keyed_cache::crashed_reader_blocks_writers_for_one_lease,
     keyed_cache::live_reader_keeps_its_entries_beyond_one_lease,
+    label::label_survives_a_detach,
+    label::label_survives_a_downgrade,
     lease::lock_has_its_own_lease,
     permits::partial_release_admits_a_waiter,
     permits::resize_with_another_size_is_refused,
@@ -294,6 +309,8 @@ async fn redlock() -> crate::Result {
     crate::exit::runtime_shutdown_waits_for_blocking_work(&fresh()).await?;
     crate::client::lazy_client_connects_in_the_background(&fresh()).await?;
     crate::fair_lock::waiters_acquire_in_fifo_order(&fresh()).await?;
+    crate::fair_lock::fair_readers_and_writers_keep_their_order(&fresh()).await?;
+    crate::label::holders_and_waiters_show_their_labels(&fresh()).await?;
     crate::admin::force_release_notifies_the_holder(&fresh()).await?;
     crate::blocked_workers::one_blocked_worker_affects_no_other_task(&fresh()).await?;
     crate::blocked_workers::blocked_runtime_keeps_locks_only_for_blocking_work(&fresh()).await?;

@@ -156,6 +156,7 @@ impl Backend for SimulatedBackend {
             name: "simulated",
             features: &[
                 Feature::Semaphores,
+                Feature::FairRwLocks,
                 Feature::CountingSemaphores,
                 Feature::KeptHolds,
                 Feature::RemoteReentry,

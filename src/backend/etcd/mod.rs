@@ -56,6 +56,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     name: "etcd",
     features: &[
         Feature::Semaphores,
+        Feature::FairRwLocks,
         Feature::CountingSemaphores,
         Feature::FencedValues,
         Feature::KeptHolds,

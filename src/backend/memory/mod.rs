@@ -31,6 +31,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     name: "memory",
     features: &[
         Feature::Semaphores,
+        Feature::FairRwLocks,
         Feature::CountingSemaphores,
         Feature::FencedValues,
         Feature::KeptHolds,

@@ -57,6 +57,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     name: "MySQL",
     features: &[
         Feature::Semaphores,
+        Feature::FairRwLocks,
         Feature::CountingSemaphores,
         Feature::FencedValues,
         Feature::KeptHolds,

@@ -48,6 +48,7 @@ const CAPABILITIES: Capabilities = Capabilities {
         Feature::Transfer,
         Feature::Resize,
         Feature::Semaphores,
+        Feature::FairRwLocks,
         Feature::CountingSemaphores,
         Feature::FencedValues,
         Feature::KeptHolds,

@@ -72,6 +72,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     name: "Redis",
     features: &[
         Feature::Semaphores,
+        Feature::FairRwLocks,
         Feature::CountingSemaphores,
         Feature::FencedValues,
         Feature::KeptHolds,

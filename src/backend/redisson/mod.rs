@@ -28,7 +28,7 @@ use super::redis::scripts::{self, ScriptCall};
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Event, Feature, Kind, LockInfo, Operation,
-    Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, codec,
+    Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, TicketAlphabet, codec,
 };
 use crate::runtime;
 use crate::url::{Topology, Transport, Url};
@@ -177,6 +177,11 @@ impl Backend for RedissonBackend {
 
     fn prefers_relaxed_rechecks(&self) -> bool {
         true
+    }
+
+    /// Released versions of the script take any other holder for foreign data.
+    fn ticket_alphabet(&self) -> TicketAlphabet {
+        TicketAlphabet::Digits
     }
 
     fn probe(&self) {

@@ -48,6 +48,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     name: "ZooKeeper",
     features: &[
         Feature::Semaphores,
+        Feature::FairRwLocks,
         Feature::CountingSemaphores,
         Feature::FencedValues,
         Feature::ContentionEvents,

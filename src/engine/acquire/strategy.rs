@@ -11,7 +11,7 @@ use crate::engine::local::claim::Claim;
 use crate::engine::local::queue::Permit;
 use crate::error::LockError;
 use crate::owner::Owner;
-use crate::protocol::{Kind, Operation};
+use crate::protocol::{Kind, Operation, TicketTags};
 
 /// `Ok(None)` means that the lock was still held by others at the deadline.
 pub(super) type ClaimResult = Result<Option<Claim>, LockError>;
@@ -28,6 +28,7 @@ pub struct LockOptions {
     pub is_dedicated: bool,
     pub max_hold: Option<Duration>,
     pub on_wait: Option<Arc<PositionCallback>>,
+    pub tags: TicketTags,
 }
 
 #[derive(Clone, Copy)]
@@ -60,6 +61,10 @@ impl LockOptions {
             is_dedicated: false,
             max_hold: None,
             on_wait: None,
+            tags: TicketTags {
+                is_fair: kind == Kind::Fair,
+                label: None,
+            },
         }
     }
 }
@@ -69,9 +74,9 @@ impl<'a> Acquire<'a> {
         // Semaphores are not reentrant: an owner's second acquire needs a second permit.
         let owner =
             Owner::current().filter(|_| !options.kind.is_semaphore() && !options.is_dedicated);
-        // A deadline and a queue position each belong to one ticket.
+        // A deadline, a queue position and a label each belong to one ticket.
         let needs_own_ticket =
-            options.is_dedicated || options.max_hold.is_some() || options.on_wait.is_some();
+            options.is_dedicated || options.max_hold.is_some() || options.on_wait.is_some() || options.tags.is_fair || options.tags.label.is_some();
         let strategy = match options.kind {
             _ if needs_own_ticket => Strategy::Dedicated,
             Kind::Exclusive | Kind::Write if owner.is_some() => Strategy::OwnerInLocalQueue,
@@ -267,6 +272,7 @@ impl<'a> Acquire<'a> {
             self.options.weight,
             owner.map(Owner::encoded),
             self.lease(entry),
+            &self.options.tags,
         );
         Hold::new(session.clone(), ticket)
     }

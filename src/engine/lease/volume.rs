@@ -19,7 +19,7 @@ use super::hold::Hold;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::{CacheRole, EndedEntries};
 use crate::protocol::volume::{self, COVERED_LEASE};
-use crate::protocol::{Feature, Kind, Request};
+use crate::protocol::{Feature, Kind, Request, TicketTags};
 use crate::sync::MutexExt;
 
 /// How long a cache uses ordinary holds after it has failed to acquire a volume lease.
@@ -67,7 +67,7 @@ impl Volumes {
         }
         let Volume { number, hold, .. } = self.volume_for(session, lock, lease)?;
         let volume = hold.await.filter(|volume| volume.ticket.is_held())?;
-        let ticket = session.register_with(|id| {
+        let ticket = session.register_with(&TicketTags::default(), |id| {
             let id = volume::covered_ticket(&id, &self.cache, number);
             Request::new(lock.clone(), id.into(), Kind::Read, 1, COVERED_LEASE)
         });
@@ -117,7 +117,7 @@ impl Volume {
 }
 
 async fn acquire(session: Arc<Session>, name: Arc<str>, lease: Duration) -> Option<Arc<Hold>> {
-    let ticket = session.register(name, Kind::Exclusive, 1, None, lease);
+    let ticket = session.register(name, Kind::Exclusive, 1, None, lease, &TicketTags::default());
     ticket.set_cache_role(CacheRole::Volume);
     Hold::new(session, ticket).attempt().await.map(Arc::new)
 }

@@ -10,7 +10,6 @@ pub mod standby;
 pub mod ticket;
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
@@ -22,7 +21,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
-use tokio::task::{self, unconstrained};
+use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep};
 
 use self::exit::Exit;
@@ -31,7 +30,7 @@ use self::revoker::Revoker;
 use self::standby::Standby;
 use self::ticket::Ticket;
 use crate::error::LockError;
-use crate::protocol::{Backend, BackendError, Capabilities, Kind, Reply, Request, Result};
+use crate::protocol::{Backend, BackendError, Capabilities, Kind, Reply, Request, Result, TicketTags};
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
 use crate::telemetry::FailureLog;
@@ -176,6 +175,7 @@ impl Session {
         weight: u32,
         owner: Option<Arc<str>>,
         lease: Duration,
+        tags: &TicketTags,
     ) -> Arc<Ticket> {
         if lease < self.config.lease {
             self.shortest_lease.send_if_modified(|shortest| {
@@ -184,7 +184,7 @@ impl Session {
                 is_shorter
             });
         }
-        self.register_with(|id| Request {
+        self.register_with(tags, |id| Request {
             owner,
             ..Request::new(lock, id, kind, weight, lease)
         })
@@ -192,30 +192,20 @@ impl Session {
 
     pub(in crate::engine) fn register_with(
         &self,
+        tags: &TicketTags,
         request_for: impl FnOnce(Arc<str>) -> Request,
     ) -> Arc<Ticket> {
         // The time and the task ID let `inspect` show which task has been waiting since when.
         let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
         self.last_sequence.fetch_max(micros, Relaxed);
         let sequence = self.last_sequence.fetch_add(1, Relaxed) + 1;
-        let request = request_for(self.ticket_id(sequence));
+        let alphabet = self.backend.ticket_alphabet();
+        let request = request_for(tags.ticket(&self.config.client_id, sequence, alphabet));
         let ticket = Arc::new(Ticket::new(request, sequence, self.backend.clock()));
         self.tickets
             .lock_unpoisoned()
             .insert(sequence, ticket.clone());
         ticket
-    }
-
-    fn ticket_id(&self, sequence: u64) -> Arc<str> {
-        let client_id = &self.config.client_id;
-        // `format!` would reallocate.
-        let mut id = String::with_capacity(client_id.len() + 32);
-        match task::try_id() {
-            Some(task) => write!(id, "{client_id}:{sequence}.{task}"),
-            None => write!(id, "{client_id}:{sequence}"),
-        }
-        .expect("writing to a string cannot fail");
-        id.into()
     }
 
     pub(in crate::engine) fn schedule_early_renewal(&self, ticket: &Arc<Ticket>) {

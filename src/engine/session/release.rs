@@ -249,7 +249,7 @@ mod tests {
                 unavailable_after: lease,
             },
         );
-        let ticket = session.register("a".into(), Kind::Read, 1, None, lease);
+        let ticket = session.register("a".into(), Kind::Read, 1, None, lease, &Default::default());
         let grant = Grant {
             token: 1,
             is_contended: false,

@@ -35,6 +35,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     name: "Redlock",
     features: &[
         Feature::Semaphores,
+        Feature::FairRwLocks,
         Feature::KeptHolds,
         Feature::RemoteReentry,
         Feature::Assign,

@@ -10,7 +10,7 @@ use crate::engine::session::renewal::renew_one;
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::{RETRY_DELAY, Session};
 use crate::error::LockError;
-use crate::protocol::{Kind, Operation, Reply, Request};
+use crate::protocol::{Kind, Operation, Reply, Request, TicketTags};
 
 impl Hold {
     /// Acquires a second hold by re-entering that of `original`.
@@ -27,6 +27,7 @@ impl Hold {
             request.permits,
             owner,
             original.effective_lease(),
+            &TicketTags::of(&request.ticket),
         );
         let mut duplicate = Self::new(session.clone(), ticket);
         while original.is_held() {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Hold, Wait};
 use crate::engine::lease::waiters::RECHECK_INTERVAL;
-use crate::protocol::{HANDOFF_LEASE, RELAXED_RECHECK_INTERVAL, Request};
+use crate::protocol::{HANDOFF_LEASE, RELAXED_RECHECK_INTERVAL, Request, TicketTags};
 
 /// How long a ticket relies on the rechecks of older tickets. Only its own request restores its
 /// queue entry after the backend has lost its data.
@@ -66,7 +66,8 @@ impl Hold {
 
     /// Replaces the ticket, because all requests of one ticket must have the same terms.
     pub(super) fn restart_with_default_timeouts(&mut self) {
-        let ticket = self.session.register_with(|ticket| Request {
+        let tags = TicketTags::of(&self.ticket.request.ticket);
+        let ticket = self.session.register_with(&tags, |ticket| Request {
             ticket,
             waiter_timeout: HANDOFF_LEASE,
             ..self.ticket.request.clone()
