@@ -71,7 +71,11 @@ fn parse_reply(text: &str, lease: Duration) -> Option<Reply> {
 /// Decodes a pub/sub message. `lock_name` maps a storage key to the lock's name.
 pub fn decode_event(text: &str, lock_name: impl Fn(&str) -> Option<String>) -> Option<Event> {
     // The key comes last, because it may contain spaces.
-    let field_count = if text.starts_with("granted") { 6 } else { 3 };
+    let field_count = match text.split(' ').next() {
+        Some("granted") => 6,
+        Some("stalled") => 4,
+        _ => 3,
+    };
     match *text.splitn(field_count, ' ').collect::<Vec<_>>() {
         ["granted", ticket, token, lease, contended, key] => Some(Event::Granted {
             lock: lock_name(key)?.into(),
@@ -81,6 +85,11 @@ pub fn decode_event(text: &str, lock_name: impl Fn(&str) -> Option<String>) -> O
                 is_contended: contended == "1",
                 lease: Duration::from_millis(lease.parse().ok()?).min(HANDOFF_LEASE),
             },
+        }),
+        ["stalled", ticket, remaining, key] => Some(Event::Stalled {
+            lock: lock_name(key)?.into(),
+            ticket: ticket.into(),
+            remaining: Duration::from_millis(remaining.parse().ok()?).min(HANDOFF_LEASE),
         }),
         ["wanted", ticket, key] => Some(Event::Contended {
             lock: lock_name(key)?.into(),

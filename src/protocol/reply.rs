@@ -47,6 +47,12 @@ pub enum Event {
     /// The lock may be available, so this ticket should repeat its request. Sent by backends on
     /// which a notification alone does not prove a grant.
     Recheck { lock: Arc<str>, ticket: Arc<str> },
+    /// The queue waits for a disconnected fair waiter. A request after `remaining` ends that wait.
+    Stalled {
+        lock: Arc<str>,
+        ticket: Arc<str>,
+        remaining: Duration,
+    },
     /// Another ticket is waiting behind this one.
     Contended { lock: Arc<str>, ticket: Arc<str> },
     /// This ticket's hold expired or was released by force.

@@ -5,6 +5,7 @@
     <ticket>    <expiry ms> <permits>[/<limit>] <since ms> <owner>
     size:0      <expiry ms> 0/<declared limit> <since ms> <size>, only for a resized semaphore
     readers:0   see readers.v3.lua
+    <client>:0.grace   see grace.v3.lua
 
   Reentrancy needs no counter: each acquisition adds a field with the same owner and its own lease,
   and the lock is free when the last field is gone. Only semaphores store a limit. A field with zero

@@ -96,29 +96,3 @@ local function load_state(lock)
   return state
 end
 
--- Grants the lock to waiters in FIFO order until one does not fit. Returns the new head.
-local function hand_off(lock, head, token_floor)
-  local state, granted, is_contended = lock.state, nil, false
-  while head and can_grant(state, head) and state.holder_count < MAX_HOLDERS do
-    local waiter, channel = head, channel_of(lock, head.ticket)
-    redis.call('LPOP', lock.queue_key)
-    head = queue_head(lock)
-
-    -- Skips a disconnected client. The result of PUBLISH cannot replace this check: in a cluster it
-    -- is 0 even if the message reaches the client through another node.
-    if tonumber(redis.call('PUBSUB', 'NUMSUB', channel)[2]) > 0 then
-      local lease = math.min(waiter_timeout(waiter), tonumber(waiter.lease))
-      local token = grant(lock, waiter, lease, token_floor)
-      granted = granted or {}
-      granted[#granted + 1] = { channel, 'granted ' .. waiter.ticket .. ' ' .. token .. ' ' .. format_int(lease) }
-      is_contended = head ~= false
-    end
-  end
-  -- Waiters that are granted together do not contend with each other.
-  for i = 1, granted and #granted or 0 do
-    local channel, message = granted[i][1], granted[i][2]
-    redis.call('PUBLISH', channel, message .. (is_contended and ' 1 ' or ' 0 ') .. lock.key)
-  end
-  return head
-end
-

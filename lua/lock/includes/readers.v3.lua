@@ -73,6 +73,7 @@ end
 local function summarize_readers(lock)
   local state = lock.state
   local has_many = state and state.holder_count >= MIN_SUMMARIZED and not state.has_mixed_limits
+    and not next(state.grace_periods) -- an acquire has to find its own
   if not (has_many and state.limit == ALL_PERMITS and state.used_permits == state.holder_count) then
     return
   end

@@ -17,10 +17,11 @@ local function count_hold(state, hold, sign)
   end
 end
 
--- Records a hold or liveness lease that is in the hash.
+-- Records a hold, liveness lease or grace period that is in the hash.
 local function remember(state, hold)
   if hold.permits == '0' then
-    state.liveness_leases[hold.ticket] = hold
+    local fields = hold.ticket:sub(-8) == ':0.grace' and state.grace_periods or state.liveness_leases
+    fields[hold.ticket] = hold
     return
   end
   -- One owner can mix limits. Which of them remains after a release takes another scan to tell.
@@ -37,6 +38,8 @@ local function forget(state, ticket)
     state.holds[ticket] = nil
   elseif state.liveness_leases[ticket] then
     state.liveness_leases[ticket] = nil
+  elseif state.grace_periods[ticket] then
+    state.grace_periods[ticket] = nil
   end
 end
 
@@ -73,6 +76,7 @@ local function scan_hash(lock)
     exclusive_by_owner = {}, -- the number of holds with ALL_PERMITS
     limit = false, -- the permit limit of the current holders
     liveness_leases = {}, -- by ticket
+    grace_periods = {}, -- by field
   }
   local hash = lock.hash or redis.call('HGETALL', lock.key)
   lock.hash = nil

@@ -21,6 +21,7 @@
     wanted    to the holders if the caller is the first waiter, and to a queue head under check
     granted   to each waiter that receives the permits of an expired hold
     gone      for each expired hold
+    stalled   to the caller, if the head is in its grace period
 ]]
 
 -- The liveness lease, in ms, of a queue head that rechecks with `wait`.
@@ -85,7 +86,10 @@ local function acquire(lock, request)
 
   local state = load_state(lock)
   local head_has_lease = next(state.liveness_leases) ~= nil
-  local head = hand_off(lock, queue_head(lock), request.token_floor)
+  if grace_of(lock, request.ticket) then
+    delete_field(lock, grace_field(request.ticket))
+  end
+  local head, grace = hand_off(lock, queue_head(lock), request.token_floor, request.ticket)
 
   local is_reentry = state.permits_by_owner[owner_of(request)] ~= nil
   if request.operation == 'enter' and not is_reentry then
@@ -112,6 +116,8 @@ local function acquire(lock, request)
   end
   if request.operation == 'try' then
     return 'busy'
+  elseif grace then
+    request_recheck(lock, request.ticket, grace)
   end
   return wait_in_queue(lock, request, head, head_has_lease)
 end

@@ -268,7 +268,8 @@ impl LockState {
         }
     }
 
-    /// Hands the lock off in FIFO order while the head fits, skipping disconnected waiters.
+    /// Hands the lock off in FIFO order while the head fits, skipping disconnected waiters. Even a
+    /// fair one gets no grace period, because a client of this backend never reconnects.
     fn promote_waiters(&mut self) {
         let mut granted = Vec::new();
         let mut is_contended = false;

@@ -18,6 +18,8 @@ pub const LOCK_SCRIPT: &str = concat!(
     include_str!("../../../lua/lock/includes/state.v3.lua"),
     include_str!("../../../lua/lock/includes/grant.v3.lua"),
     include_str!("../../../lua/lock/includes/queue.v3.lua"),
+    include_str!("../../../lua/lock/includes/grace.v3.lua"),
+    include_str!("../../../lua/lock/includes/handoff.v3.lua"),
     include_str!("../../../lua/lock/includes/readers.v3.lua"),
     include_str!("../../../lua/lock/operations/acquire.v3.lua"),
     include_str!("../../../lua/lock/operations/acquire_all.v3.lua"),

@@ -14,7 +14,7 @@ pub static REDISSON: Script = Script::new(concat!(
     include_str!("../../../lua/redisson/ids.v2.lua"),
     include_str!("../../../lua/redisson/state.v2.lua"),
     include_str!("../../../lua/redisson/renew.v2.lua"),
-    include_str!("../../../lua/redisson/queue.v2.lua"),
+    include_str!("../../../lua/redisson/queue.v3.lua"),
     include_str!("../../../lua/redisson/release.v2.lua"),
     include_str!("../../../lua/redisson/writers.v2.lua"),
     include_str!("../../../lua/redisson/acquire.v2.lua"),

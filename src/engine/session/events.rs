@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::sleep;
 
 use super::Session;
 use super::renewal::renew;
@@ -32,6 +33,17 @@ fn handle_event(session: Arc<Session>, event: Event) {
         Event::Recheck { lock, ticket } => {
             deliver(&session, &lock, &ticket, |ticket| ticket.on_recheck())
         }
+        Event::Stalled {
+            lock,
+            ticket,
+            remaining,
+        } => deliver(&session, &lock, &ticket, |ticket| {
+            let ticket = ticket.clone();
+            runtime::spawn(async move {
+                sleep(remaining).await;
+                ticket.on_recheck();
+            });
+        }),
         Event::Contended { lock, ticket } => deliver(&session, &lock, &ticket, |ticket| {
             ticket.on_contended();
             session.yield_to_writer(ticket);

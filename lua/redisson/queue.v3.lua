@@ -1,6 +1,8 @@
 --[[
   The queue of a fair lock: a list of IDs, and a sorted set with the time in ms at which each waiter
   is presumed dead. Every waiter subscribes to a private channel.
+
+  Version 3 of the script differs from version 2 in this file alone.
 ]]
 
 -- Redisson's timeout per queue position, in ms. Java subtracts it whenever the queue advances.
@@ -8,6 +10,8 @@ local POSITION_TIMEOUT = 300000
 -- How many ms the head has to acquire a free lock. Longer than the recheck interval of a head with
 -- the caller's lease, and short enough to delay the caller by less than that lease.
 local CLAIM_TIMEOUT = math.min(2500, math.floor(lease * 2 / 3))
+-- How many ms a lockwright waiter has to reconnect, once a disconnected one is at the head.
+local GRACE_PERIOD = math.min(2000, CLAIM_TIMEOUT)
 
 local queue_key = 'redisson_lock_queue:' .. tagged_key
 local deadlines_key = 'redisson_lock_timeout:' .. tagged_key
@@ -52,6 +56,18 @@ local function evict_client(client)
   end
 end
 
+-- Shortens the deadlines of all disconnected waiters at once, so that their delays do not add up.
+-- A waiter's next request lifts the limit.
+local function start_grace_periods()
+  for _, id in ipairs(redis.call('LRANGE', queue_key, 0, -1)) do
+    local waiter = parse_id(id)
+    local is_disconnected = waiter and not waiter.is_java and subscriber_count(private_channel(id)) == 0
+    if is_disconnected and deadline_of(id) > now_ms + GRACE_PERIOD then
+      redis.call('ZADD', deadlines_key, now_ms + GRACE_PERIOD, id)
+    end
+  end
+end
+
 -- Returns the ID of the first live waiter, if any, and removes the dead ones before it.
 local function queue_head()
   while true do
@@ -60,11 +76,15 @@ local function queue_head()
       return id
     end
     local waiter = parse_id(id) or reject_foreign_data()
-    if subscriber_count(private_channel(id)) == 0 then
+    local is_disconnected, deadline = subscriber_count(private_channel(id)) == 0, deadline_of(id)
+    if is_disconnected and (waiter.is_java or deadline <= now_ms) then
       remove_waiter(id)
-    elseif deadline_of(id) <= now_ms then
+    elseif deadline <= now_ms then
       evict_client(waiter.client)
     else
+      if is_disconnected and deadline > now_ms + GRACE_PERIOD then
+        start_grace_periods()
+      end
       return id
     end
   end
@@ -96,7 +116,10 @@ local function leave_queue()
   end
   remove_waiter(caller_id)
   for _, id in ipairs(redis.call('LRANGE', queue_key, position, -1)) do
-    redis.call('ZADD', deadlines_key, 'XX', 'INCR', -POSITION_TIMEOUT, id)
+    -- A grace period does not depend on the position.
+    if deadline_of(id) > now_ms + CLAIM_TIMEOUT then
+      redis.call('ZADD', deadlines_key, 'XX', 'INCR', -POSITION_TIMEOUT, id)
+    end
   end
   return true
 end

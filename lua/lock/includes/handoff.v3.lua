@@ -1,0 +1,48 @@
+--[[
+  Passes free permits to the head of the queue.
+
+  Messages:
+    granted   to each waiter that receives the lock
+    stalled   see grace.v3.lua
+]]
+
+-- Grants the lock to waiters in FIFO order until one does not fit. Skips those of a disconnected
+-- client, but stalls at a fair one. `caller` is the ticket of an acquire, which shows that its
+-- client is alive even without a subscription.
+--
+-- Returns the new head, and its grace period if the queue has stalled.
+local function hand_off(lock, head, token_floor, caller)
+  local state, first, granted, is_contended, grace = lock.state, head, nil, false, nil
+  while head and can_grant(state, head) and state.holder_count < MAX_HOLDERS do
+    local waiter = head
+    local is_present = is_connected(lock, waiter.ticket)
+    if not is_present and is_fair(waiter.ticket) then
+      is_present = caller and client_of(caller) == client_of(waiter.ticket)
+      if not is_present then
+        if waiter ~= first or not grace_of(lock, waiter.ticket) then
+          stall(lock, waiter)
+        end
+        grace = grace_of(lock, waiter.ticket)
+        break
+      end
+    end
+    redis.call('LPOP', lock.queue_key)
+    head = queue_head(lock)
+
+    if is_present then
+      local lease = math.min(waiter_timeout(waiter), tonumber(waiter.lease))
+      local token = grant(lock, waiter, lease, token_floor)
+      local message = 'granted ' .. waiter.ticket .. ' ' .. token .. ' ' .. format_int(lease)
+      granted = granted or {}
+      granted[#granted + 1] = { channel_of(lock, waiter.ticket), message }
+      is_contended = head ~= false
+    end
+  end
+  -- Waiters that are granted together do not contend with each other.
+  for i = 1, granted and #granted or 0 do
+    local channel, message = granted[i][1], granted[i][2]
+    redis.call('PUBLISH', channel, message .. (is_contended and ' 1 ' or ' 0 ') .. lock.key)
+  end
+  return head, grace
+end
+
