@@ -35,11 +35,7 @@ impl Lock {
     pub async fn available_permits(&self) -> Result<u32, LockError> {
         let request = self.semaphore_request("available_permits")?;
         let capabilities = self.session().capabilities();
-        let mut available = if capabilities.supports(Feature::Resize) {
-            self.size(Operation::ReadSize, &request).await?
-        } else {
-            request.limit
-        };
+        let mut available = self.size().await?;
         for lock in self.held_locks(&request.lock).await? {
             if lock.permits == request.limit {
                 available = lock.holders.iter().fold(available, |available, holder| {
@@ -53,12 +49,31 @@ impl Lock {
         Ok(available)
     }
 
+    /// Returns a semaphore's current size: the declared one, unless it has been
+    /// [resized](Self::resize).
+    ///
+    /// # Errors
+    ///
+    /// As for [`available_permits`](Self::available_permits).
+    #[doc(alias = "getPermits", alias = "is_paused")]
+    pub async fn size(&self) -> Result<u32, LockError> {
+        let request = self.semaphore_request("size")?;
+        if self.session().capabilities().supports(Feature::Resize) {
+            self.request_size(Operation::ReadSize, &request).await
+        } else {
+            Ok(request.limit)
+        }
+    }
+
     /// Changes the size of a semaphore for all clients, while it is in use.
     ///
     /// Clients go on declaring the original size in [`semaphore`](crate::Client::semaphore). The
     /// backend stores the override until it is resized back to that. Growing admits waiters at
     /// once. Shrinking revokes no permit: new holders wait until enough have been released. A
     /// [`weight`](Self::weight) must not exceed either size.
+    ///
+    /// A size of zero pauses the semaphore: holders finish, and requests of any weight queue in
+    /// their usual order until the next resize.
     ///
     /// # Errors
     ///
@@ -79,15 +94,17 @@ impl Lock {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "add_permits", alias = "setPermits")]
+    #[doc(alias = "add_permits", alias = "setPermits", alias = "pause")]
     pub async fn resize(&self, permits: u32) -> Result<(), LockError> {
         let request = Request {
             permits,
             ..self.semaphore_request("resize")?
         };
-        validate::semaphore_size(permits)?;
+        if permits > 0 {
+            validate::semaphore_size(permits)?;
+        }
         self.session().capabilities().require(Feature::Resize)?;
-        self.size(Operation::Resize, &request).await.map(drop)
+        self.request_size(Operation::Resize, &request).await.map(drop)
     }
 
     fn semaphore_request(&self, method: &str) -> Result<Request, LockError> {
@@ -103,7 +120,7 @@ impl Lock {
         })
     }
 
-    async fn size(&self, operation: Operation, request: &Request) -> Result<u32, LockError> {
+    async fn request_size(&self, operation: Operation, request: &Request) -> Result<u32, LockError> {
         match self
             .session()
             .with_retry(|backend| backend.call(operation, request))

@@ -8,7 +8,7 @@ use super::error::{BackendError, Result};
 use super::inspect::{LockInfo, TicketInfo};
 use super::reply::{Event, Grant, Reply};
 use super::request::{Request, TokenHint};
-use super::{ALL_PERMITS, HANDOFF_LEASE};
+use super::{ALL_PERMITS, HANDOFF_LEASE, PAUSE_TICKET};
 
 /// Encodes a request as `<permits> <limit> <lease ms> <owner>`.
 ///
@@ -132,6 +132,9 @@ fn parse_lock(name: String, lines: &[String]) -> Option<LockInfo> {
         let limit = limit.parse().ok()?;
         let mut info = TicketInfo::new(ticket, owner, permits.parse().ok()?, limit);
         lock.permits = if limit == ALL_PERMITS { 1 } else { limit };
+        if ticket == PAUSE_TICKET {
+            continue;
+        }
         if let ["holds", _, _, _, since, remaining, _] = fields[..] {
             info.since = UNIX_EPOCH + Duration::from_millis(since.parse().ok()?);
             info.left = Some(Duration::from_millis(remaining.parse().ok()?));
@@ -140,5 +143,5 @@ fn parse_lock(name: String, lines: &[String]) -> Option<LockInfo> {
             lock.waiters.push(info);
         }
     }
-    Some(lock)
+    (!lock.holders.is_empty() || !lock.waiters.is_empty()).then_some(lock)
 }

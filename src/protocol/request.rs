@@ -165,7 +165,8 @@ pub enum Operation {
     /// Moves the hold of the ticket in `owner` to this ticket, with at most `permits` permits.
     Transfer,
     /// Makes `permits` the size of the semaphore that clients declare with `limit`. Replies
-    /// `LimitMismatch` if it is resized, or else held, under another limit.
+    /// `LimitMismatch` if it is resized, or else held, under another limit. Zero is stored as a
+    /// hold of [`PAUSE_TICKET`](super::PAUSE_TICKET).
     Resize,
     /// Reads a semaphore's current size.
     ReadSize,

@@ -2,8 +2,8 @@
 
 use lockwright::LockError;
 
-use crate::Result;
 use crate::harness::{Backend, wait_for_waiters, wait_until_no_locks, with_timeout};
+use crate::{Result, SECOND};
 
 pub async fn is_locked_reflects_any_holder(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
@@ -20,6 +20,7 @@ pub async fn available_permits_counts_weights(backend: &Backend) -> Result {
     assert_eq!(other.semaphore("a", 5).available_permits().await?, 5);
     let _guard = one.semaphore("a", 5).weight(3).await?;
     assert_eq!(other.semaphore("a", 5).available_permits().await?, 2);
+    assert_eq!(other.semaphore("a", 5).size().await?, 5);
     assert!(matches!(
         other.lock("a").available_permits().await,
         Err(LockError::Refused(_))
@@ -77,7 +78,9 @@ pub async fn semaphore_is_resized_while_in_use(backend: &Backend) -> Result {
         pool.clone().weight(2).await,
         Err(LockError::Refused(_))
     ));
-    assert!(matches!(admin.resize(0).await, Err(LockError::Refused(_))));
+    let too_large = admin.resize(u32::MAX).await;
+    assert!(matches!(too_large, Err(LockError::Refused(_))));
+    assert_eq!(pool.size().await?, 1);
     admin.resize(2).await?;
     assert_eq!(pool.available_permits().await?, 2);
 
@@ -120,5 +123,50 @@ pub async fn resize_with_another_size_is_refused(backend: &Backend) -> Result {
     pool.resize(8).await?;
     stray.resize(3).await?;
     assert_eq!(stray.available_permits().await?, 2);
+    Ok(())
+}
+
+pub async fn paused_semaphore_keeps_its_waiters(backend: &Backend) -> Result {
+    let [one, other] = backend.clients().await;
+    let (admin, pool) = (one.semaphore("a", 2), other.semaphore("a", 2).fair());
+    admin.resize(3).await?;
+    let running = pool.lock().await?;
+    for _retry in 0..2 {
+        admin.resize(0).await?;
+    }
+    assert_eq!((pool.size().await?, pool.available_permits().await?), (0, 0));
+
+    let heavy = tokio::spawn(pool.clone().weight(2).lock());
+    wait_for_waiters(&one, "a", 1).await?;
+    let light = tokio::spawn(admin.lock());
+    wait_for_waiters(&one, "a", 2).await?;
+    running.unlock().await?;
+    // Long enough for the waiters to recheck.
+    assert!(pool.try_lock_for(2 * SECOND).await?.is_none());
+    assert!(!heavy.is_finished() && !light.is_finished());
+    assert!(!pool.is_locked().await?, "a pause is not a holder");
+    let stray = one.semaphore("a", 5).resize(1).await;
+    assert!(matches!(stray, Err(LockError::Refused(_))));
+
+    admin.resize(2).await?;
+    let heavy = with_timeout(heavy).await??;
+    assert!(!light.is_finished());
+    heavy.unlock().await?;
+    with_timeout(light).await??.unlock().await?;
+    assert_eq!(pool.size().await?, 2);
+    wait_until_no_locks(&one).await
+}
+
+pub async fn unused_semaphore_can_be_paused(backend: &Backend) -> Result {
+    let client = backend.client().await;
+    let pool = client.semaphore("a", 1);
+    pool.resize(0).await?;
+    assert!(pool.try_lock().await?.is_none());
+    assert_eq!(client.inspect("*").await?, []);
+    let waiters = [pool.lock(), pool.clone().fair().lock()].map(tokio::spawn);
+    wait_for_waiters(&client, "a", 2).await?;
+    pool.resize(2).await?;
+    let guards = with_timeout(futures_util::future::try_join_all(waiters)).await?;
+    assert!(guards.iter().all(|guard| guard.is_ok()));
     Ok(())
 }

@@ -63,6 +63,9 @@ async fn random_operations_have_the_same_outcome() {
                 Resize if request.limit == ALL_PERMITS || lock % 4 == 1 => Acquire,
                 operation => operation,
             };
+            if operation == Resize && fastrand::u8(..4) == 0 {
+                request.permits = 0;
+            }
             // On a semaphore, another owner could re-enter with a different limit.
             if operation == Assign && lock % 2 == 0 {
                 request.owner = pick(&[None, Some("ann"), Some("bob 2")]).map(Arc::from);

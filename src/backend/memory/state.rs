@@ -5,13 +5,13 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
 use super::link::Link;
 use crate::protocol::{
-    ALL_PERMITS, Event, Grant, LockInfo, Operation, Reply, Request, TOKENS_PER_GRANT, TicketInfo,
+    ALL_PERMITS, Event, Grant, LockInfo, Operation, PAUSE_TICKET, Reply, Request, TOKENS_PER_GRANT, TicketInfo,
     TokenHint,
 };
 
@@ -71,6 +71,7 @@ impl LockState {
             Operation::Revoke => self.revoke(caller.ticket()),
             Operation::Transfer => self.transfer(caller),
             Operation::Resize => self.resize(&caller.request),
+            Operation::ReadSize if self.paused_limit() == Some(caller.request.limit) => Reply::Size(0),
             Operation::ReadSize => Reply::Size(self.size(caller.request.limit)),
         }
     }
@@ -239,15 +240,39 @@ impl LockState {
         let (limit, size) = (request.limit, request.permits);
         self.expire_holds();
         let held_limit = self.limit().filter(|limit| *limit < ALL_PERMITS);
-        let reply = match self.resized.map(|resized| resized.limit).or(held_limit) {
+        let overridden = self.resized.map(|it| it.limit).or(self.paused_limit());
+        let reply = match overridden.or(held_limit) {
             Some(current) if current != limit => Reply::LimitMismatch(current),
             _ => {
-                self.resized = (size != limit).then_some(Resized { limit, size });
+                self.remove_hold(PAUSE_TICKET);
+                self.resized = (size != limit && size > 0).then_some(Resized { limit, size });
+                if size == 0 {
+                    self.pause(request);
+                }
                 Reply::Size(size)
             }
         };
         self.settle();
         reply
+    }
+
+    /// Takes all permits, and stops the local handoffs of the current holders.
+    fn pause(&mut self, request: &Request) {
+        const CENTURY: Duration = Duration::from_secs(36_500 * 24 * 60 * 60);
+        self.holders().for_each(Entry::notify_contended);
+        let request = Request {
+            ticket: PAUSE_TICKET.into(),
+            permits: request.limit,
+            owner: None,
+            lease: CENTURY,
+            ..request.clone()
+        };
+        self.insert_hold(Entry::new(request, unbounded_channel().0));
+    }
+
+    fn paused_limit(&self) -> Option<u32> {
+        let pause = self.holders().find(|it| it.ticket() == PAUSE_TICKET)?;
+        Some(pause.request.limit)
     }
 
     /// Catches up with the time that has passed since the previous operation.
@@ -431,7 +456,7 @@ impl LockState {
             left: Some(hold.expires_at - now),
             ..hold.entry.snapshot()
         };
-        let live_holds = self.holds.iter().filter(|hold| hold.is_live());
+        let live_holds = (self.holds.iter()).filter(|it| it.is_live() && it.entry.ticket() != PAUSE_TICKET);
         let limit = self
             .limit()
             .or(self.queue.front().map(|head| head.request.limit));

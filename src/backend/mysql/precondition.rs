@@ -1,11 +1,14 @@
-//! The rules that the stored procedures lack: preconditions, `Assign` and exclusive re-entry.
+//! The rules that the stored procedures lack: preconditions, pauses, `Assign` and exclusive re-entry.
 //!
 //! The client sends the rule and the operation as one transaction in one packet. It needs no new
 //! procedure, which a user without DDL rights could not install.
 
 use super::connection::Connection;
 use super::keys::literal;
-use crate::protocol::{ALL_PERMITS, BackendError, Operation, Request, Result, codec};
+use crate::protocol::{ALL_PERMITS, BackendError, Operation, PAUSE_TICKET, Request, Result, codec};
+
+/// How long a pause lasts, in microseconds.
+const CENTURY: u64 = 36_500 * 24 * 60 * 60 * 1_000_000;
 
 /// Returns the statements for `operation`, if the procedures lack it. They select its reply.
 pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<String> {
@@ -20,7 +23,8 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
     };
     let body = match operation {
         Operation::Detach => unless(reentered(key, request), Operation::Keep),
-        Operation::Resize => unless(other_limit(key, request.limit), Operation::Resize),
+        Operation::Resize => resize(key, request),
+        Operation::ReadSize => unless(paused(key, request.limit), Operation::ReadSize),
         Operation::Assign => assign(key, request),
         _ => return None,
     };
@@ -118,6 +122,45 @@ fn reentered(key: &str, request: &Request) -> String {
         LIMIT 1",
         literal(key),
         literal(&*request.ticket),
+    )
+}
+
+/// Removes any pause, and sets the size. For zero, that is the declared size under a new pause.
+fn resize(key: &str, request: &Request) -> String {
+    let Request { permits, limit, .. } = *request;
+    let stored = Request {
+        permits: if permits == 0 { limit } else { permits },
+        ..request.clone()
+    };
+    format!(
+        "SELECT ({refusal}) INTO @refusal;
+        SET @pauses = {permits} = 0 AND @refusal IS NULL;
+        DELETE FROM lockwright_holds
+            WHERE lock_name = {key} AND ticket = '{PAUSE_TICKET}' AND @refusal IS NULL;
+        SELECT COUNT(*) INTO @holds FROM lockwright_holds WHERE lock_name = {key} AND expires_at > @now;
+        UPDATE lockwright_locks SET permit_limit = {limit}
+            WHERE lock_name = {key} AND @pauses AND @holds = 0;
+        INSERT INTO lockwright_events (client_id, kind, lock_name, ticket, created_at)
+            SELECT SUBSTRING_INDEX(ticket, ':', 1), 'wanted', lock_name, ticket, @now
+            FROM lockwright_holds WHERE lock_name = {key} AND @pauses;
+        INSERT INTO lockwright_holds
+            (lock_name, ticket, owner, permits, permit_limit, acquired_at, expires_at, is_contended)
+            SELECT {key}, '{PAUSE_TICKET}', '{PAUSE_TICKET}', {limit}, {limit}, @now, @now + {CENTURY}, FALSE
+            FROM DUAL WHERE @pauses;
+        {resize};
+        SET @reply = COALESCE(CAST(@refusal AS BINARY), CAST('size {permits}' AS BINARY))",
+        refusal = other_limit(key, limit),
+        resize = dispatch("IF(@refusal IS NULL, 'resize', 'size')", key, &stored),
+        key = literal(key),
+    )
+}
+
+/// Selects `size 0` if the semaphore is paused.
+fn paused(key: &str, limit: u32) -> String {
+    format!(
+        "SELECT 'size 0' FROM lockwright_holds
+        WHERE lock_name = {key} AND ticket = '{PAUSE_TICKET}' AND permit_limit = {limit}",
+        key = literal(key),
     )
 }
 

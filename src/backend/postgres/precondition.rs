@@ -1,11 +1,11 @@
-//! The rules that the schema's functions lack: preconditions, `Assign` and exclusive re-entry.
+//! The rules that the schema's functions lack: preconditions, pauses, `Assign` and exclusive re-entry.
 //!
 //! The client sends the rule and the operation in one message, which the server runs as one
 //! transaction. It therefore never waits for the client, and needs no new function, which a role
 //! without DDL rights could not install.
 
 use super::keys::escape;
-use crate::protocol::{ALL_PERMITS, HANDOFF_LEASE, Operation, Request};
+use crate::protocol::{ALL_PERMITS, HANDOFF_LEASE, Operation, PAUSE_TICKET, Request};
 
 /// Returns the statements for `operation`, if the schema lacks it. The last row is the reply.
 pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<String> {
@@ -15,7 +15,8 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
     };
     let body = match operation {
         Operation::Detach => unless(reentered(key, request), Operation::Keep),
-        Operation::Resize => unless(other_limit(key, request.limit), Operation::Resize),
+        Operation::Resize => resize(key, request),
+        Operation::ReadSize => unless(paused(key, request.limit), Operation::ReadSize),
         Operation::Assign => assign(key, request),
         _ => return None,
     };
@@ -95,6 +96,37 @@ fn reentered(key: &str, request: &Request) -> String {
         HAVING count(*) > 1 AND bool_or(permits = {ALL_PERMITS}) AND bool_or(ticket = {ticket})",
         key = literal(key),
         ticket = literal(&request.ticket),
+    )
+}
+
+/// Removes any pause, and sets the size. For zero, that is the declared size under a new pause.
+fn resize(key: &str, request: &Request) -> String {
+    let Request { permits, limit, .. } = *request;
+    let (refusal, lock) = (other_limit(key, limit), literal(key));
+    let stored = Request {
+        permits: if permits == 0 { limit } else { permits },
+        ..request.clone()
+    };
+    let call = call(Operation::Resize, key, &stored);
+    format!(
+        "DELETE FROM lockwright.ticket
+        WHERE lock = {lock} AND ticket = '{PAUSE_TICKET}' AND ({refusal}) IS NULL;
+        SELECT lockwright.tell_v1('wanted', hold, NULL) FROM lockwright.ticket hold
+        WHERE {permits} = 0 AND lock = {lock} AND token IS NOT NULL;
+        INSERT INTO lockwright.ticket (lock, ticket, permits, total, owner, lease, token, ends)
+        SELECT {lock}, '{PAUSE_TICKET}', {limit}, {limit}, '{PAUSE_TICKET}', interval '0', 0,
+            clock_timestamp() + interval '100 years'
+        WHERE {permits} = 0 AND ({refusal}) IS NULL;
+        SELECT coalesce(({refusal}), CASE WHEN {call} IS NOT NULL THEN 'size {permits}' END)"
+    )
+}
+
+/// Selects `size 0` if the semaphore is paused.
+fn paused(key: &str, limit: u32) -> String {
+    format!(
+        "SELECT 'size 0' FROM lockwright.ticket
+        WHERE lock = {key} AND ticket = '{PAUSE_TICKET}' AND total = {limit}",
+        key = literal(key),
     )
 }
 
