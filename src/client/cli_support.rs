@@ -1,6 +1,7 @@
 //! What the `lockwright` command needs beyond the public API. Exempt from semantic versioning.
 
 pub use crate::duration::{EXPECTED as EXPECTED_DURATION, parse as parse_duration};
+pub use crate::locks::Slot;
 pub use crate::protocol::{Check, Feature};
 pub use crate::url::clean as clean_url;
 

@@ -124,7 +124,7 @@ impl Client {
     ///
     /// Concurrent calls do not deadlock, in whatever order they list the names. A call that has
     /// waited about a second for one name releases the others and retries, with a timeout that
-    /// doubles so that it does not starve.
+    /// doubles so that it does not starve. [`Lock::all`] does the same for locks of any kind.
     ///
     /// # Examples
     ///

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::election::Election;
 use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
-use crate::engine::{self, Acquire, Complete, KeptName, LockTable};
+use crate::engine::{self, Acquire, Complete, HoldView, KeptName, LockTable};
 use crate::error::LockError;
 use crate::protocol::{Feature, Kind, TicketTags};
 use crate::runtime::with_timers;
@@ -48,8 +48,9 @@ impl Guard {
     /// # Errors
     ///
     /// * [`LockError::Lost`] if the lock was already lost.
-    /// * [`LockError::Refused`] if the lock has another guard of the same holder, in any client, or
-    ///   the backend is not Redis, PostgreSQL, MySQL or memory. This guard is released.
+    /// * [`LockError::Refused`] if the lock has another guard of the same holder, in any client,
+    ///   it [combines](Lock::all) different kinds of lock, or the backend is not Redis, PostgreSQL,
+    ///   MySQL or memory. This guard is released.
     ///
     /// # Cancel safety
     ///
@@ -74,6 +75,13 @@ impl Guard {
     pub async fn detach(self, time: Duration) -> Result<Detached, LockError> {
         self.session().capabilities().require(Feature::Transfer)?;
         self.ensure_can_keep(time)?;
+        let share = |view: &HoldView| (view.kind.limit(), view.kind.permits(view.permits()));
+        if !(self.status().views()).is_sorted_by(|left, right| share(left) == share(right)) {
+            return Err(LockError::Refused(format!(
+                "cannot detach {:?}, which combines different kinds of lock (acquire and detach each)",
+                self.name()
+            )));
+        }
         let (view, token) = (self.parts[0].view().clone(), self.token());
         let (permits, lease) = (view.permits(), view.lease());
         let detach = join_all(self.parts.into_iter().map(|part| part.detach(time)));

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::pin::{Pin, pin};
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::Instant;
 
 use super::guard::{Guard, PerName};
+use super::multi::Members;
 use super::validate;
 use crate::engine::{
     self, Acquire, Awaited, Complete, Frames, GuardPart, LockEntry, LockOptions, Session,
@@ -58,7 +60,9 @@ pub struct Lock {
     entries: PerName<Arc<LockEntry>>,
     selection: Selection,
     pub(super) timeout: Duration,
+    /// With `members`, only `max_hold` applies.
     pub(super) options: LockOptions,
+    pub(super) members: Option<Arc<Members>>,
 }
 
 /// Which of several names must be acquired.
@@ -76,6 +80,7 @@ impl Lock {
             selection: Selection::All,
             timeout: MAX_WAIT,
             options: LockOptions::new(kind),
+            members: None,
         }
     }
 
@@ -166,8 +171,7 @@ impl Lock {
     /// ```
     #[doc(alias = "isHeldByCurrentThread")]
     pub fn is_held_by_caller(&self) -> bool {
-        let acquire = Acquire::new(&self.options);
-        let mut held = self.entries.iter().map(|it| acquire.is_held_by_caller(it));
+        let mut held = self.acquires().map(|(entry, it)| it.is_held_by_caller(entry));
         match self.selection {
             Selection::All => !self.entries.is_empty() && held.all(|is_held| is_held),
             Selection::Any => held.any(|is_held| is_held),
@@ -177,7 +181,35 @@ impl Lock {
     /// Applies a modifier to every name.
     pub(super) fn configure(mut self, change: impl Fn(&mut LockOptions)) -> Self {
         change(&mut self.options);
+        if let Some(members) = &mut self.members {
+            Arc::make_mut(members).options.iter_mut().for_each(change);
+        }
         self
+    }
+
+    /// Returns the options of each name, or one element that applies to all.
+    fn options_by_name(&self) -> &[LockOptions] {
+        (self.members.as_ref()).map_or(slice::from_ref(&self.options), |it| &it.options)
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = (&Arc<LockEntry>, &LockOptions)> {
+        (self.entries.iter()).zip(self.options_by_name().iter().cycle())
+    }
+
+    fn acquires(&self) -> impl Iterator<Item = (&Arc<LockEntry>, Acquire<'_>)> {
+        (self.members()).map(|(entry, options)| (entry, Acquire::new(options)))
+    }
+
+    /// Returns whether this lock takes any one of its names. A single name leaves no choice.
+    pub(super) fn has_choice(&self) -> bool {
+        matches!(self.selection, Selection::Any) && self.entries.len() != 1
+    }
+
+    /// Returns an exclusive lock on another name, with the same lease and timeout and no owner.
+    pub(super) fn companion(&self, name: String) -> Self {
+        let mut lock = Self::new(Kind::Exclusive, [self.entries[0].table().entry(name)]);
+        (lock.timeout, lock.options.lease) = (self.timeout, self.options.lease);
+        lock.dedicated()
     }
 
     fn acquire_without_limit(self) -> impl Future<Output = Result<Guard, LockError>> {
@@ -275,7 +307,8 @@ impl Lock {
                     Box::pin(engine::acquire_any(acquire, entries, deadline)).await?
                 }
                 (Selection::All, entries) => {
-                    let all = Box::pin(engine::acquire_all(acquire, entries, deadline)).await?;
+                    let options = self.options_by_name();
+                    let all = Box::pin(engine::acquire_all(entries, options, deadline)).await?;
                     return Ok(all.map(Acquired::from));
                 }
             };
@@ -305,14 +338,12 @@ impl Lock {
     }
 
     pub(super) fn is_reentry(&self) -> bool {
-        let acquire = Acquire::new(&self.options);
-        self.entries.iter().any(|entry| acquire.is_reentry(entry))
+        self.acquires().any(|(entry, it)| it.is_reentry(entry))
     }
 
     /// Returns why an enclosing `with` has lost this lock, if it has.
     pub(super) fn enclosing_loss(&self) -> Option<LossReason> {
-        let acquire = Acquire::new(&self.options);
-        self.entries.iter().find_map(|entry| {
+        self.acquires().find_map(|(entry, acquire)| {
             let (view, is_held) = acquire.enclosing(entry)?;
             (!is_held).then(|| view.loss_reason().unwrap_or(LossReason::Closed))
         })
@@ -324,9 +355,8 @@ impl Lock {
         mut wait: Pin<&mut impl Future<Output = T>>,
     ) -> T {
         let watched = async {
-            let acquire = Acquire::new(&self.options);
-            let suspects: Vec<_> = (self.entries.iter())
-                .filter_map(|entry| acquire.suspect(entry))
+            let suspects: Vec<_> = (self.acquires())
+                .filter_map(|(entry, acquire)| acquire.suspect(entry))
                 .collect();
             let has_way_out =
                 matches!(self.selection, Selection::Any) && suspects.len() < self.entries.len();
@@ -357,6 +387,12 @@ impl Lock {
         validate::current_owner()?;
         self.session().ensure_open()?;
         self.names().try_for_each(validate::name)?;
+        if let Some(members) = &self.members {
+            if let Some(conflict) = &members.conflict {
+                return Err(LockError::Refused(conflict.clone()));
+            }
+            (members.options.iter()).try_for_each(|it| validate::options(it, self.session()))?;
+        }
         validate::options(&self.options, self.session())
     }
 
@@ -405,7 +441,10 @@ impl IntoFuture for Lock {
 
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(f, "{:?} ", self.options.kind)?;
+        match self.members {
+            Some(_) => f.write_str("All ")?,
+            None => write!(f, "{:?} ", self.options.kind)?,
+        }
         f.debug_list().entries(self.names()).finish()
     }
 }

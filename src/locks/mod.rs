@@ -14,9 +14,11 @@ mod guard;
 mod held;
 mod lock;
 mod modifiers;
+mod multi;
 mod permits;
 mod rw_lock;
 mod scoped;
+mod slot;
 mod status;
 pub mod validate;
 
@@ -29,3 +31,5 @@ pub use guard::Guard;
 pub use held::Held;
 pub use lock::Lock;
 pub use rw_lock::RwLock;
+#[cfg(feature = "cli")]
+pub use slot::Slot;

@@ -148,10 +148,10 @@ impl Lock {
 }
 
 impl Guard {
-    /// Returns the number of semaphore permits held, or 1 for any other lock.
+    /// Returns the number of semaphore permits held, or 1 for any other lock and a multi-lock.
     pub fn permits(&self) -> u32 {
         let view = self.parts[0].view();
-        if view.kind.is_semaphore() {
+        if view.kind.is_semaphore() && self.multi.is_none() {
             view.permits()
         } else {
             1
@@ -170,7 +170,7 @@ impl Guard {
     /// After cancellation or [`LockError::Unavailable`], the permits are no longer this guard's, but
     /// may stay unavailable to others until the guard is released or this is called with zero.
     pub async fn release_permits(&mut self, count: u32) -> Result<(), LockError> {
-        if !self.parts[0].view().kind.is_semaphore() {
+        if !self.parts[0].view().kind.is_semaphore() || self.multi.is_some() {
             return Err(not_a_semaphore("release_permits", self.name()));
         }
         self.session().capabilities().require(Feature::Transfer)?;

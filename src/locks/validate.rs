@@ -74,10 +74,12 @@ pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError
     match (options.kind, options.weight) {
         (Kind::Semaphore { limit }, weight) => semaphore(limit, weight, session),
         (_, 1) => Ok(()),
-        (_, weight) => Err(LockError::Refused(format!(
-            "invalid weight {weight}: only a semaphore accepts a weight"
-        ))),
+        (_, weight) => Err(LockError::Refused(misplaced_weight(weight))),
     }
+}
+
+pub fn misplaced_weight(weight: u32) -> String {
+    format!("invalid weight {weight}: only a semaphore accepts a weight")
 }
 
 pub fn semaphore_size(limit: u32) -> Result<(), LockError> {

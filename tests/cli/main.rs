@@ -18,6 +18,7 @@ mod output;
 mod release;
 mod run;
 mod run_descendants;
+mod run_jobs;
 
 const MILLI: Duration = Duration::from_millis(1);
 

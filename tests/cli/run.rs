@@ -85,7 +85,7 @@ async fn each_failure_has_its_exit_code_and_message() -> Result {
         ),
         ("run b", 125, "COMMAND"),
         ("run b c --read -- :", 125, "one name"),
-        ("run b --fair --read -- :", 125, "cannot be used with"),
+        ("run b --write --read -- :", 125, "cannot be used with"),
         ("run b --wait soon -- :", 125, "expected a duration"),
         ("run b --keep 25h -- :", 125, "at most 24h"),
         ("run b --url memory:// -- :", 125, "not shared"),

@@ -35,6 +35,7 @@ mod label;
 mod lease;
 mod limits;
 mod lock;
+mod mixed_locks;
 mod multi_lock;
 mod nested_guards;
 mod permits;
@@ -44,6 +45,7 @@ mod runtime;
 mod rw_lock;
 mod scoped;
 mod semaphore;
+mod slots;
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -100,6 +100,19 @@ macro_rules! all_cases {
                 tokens_increase_across_lock_all,
                 lock_any_acquires_a_free_name,
             ],
+            mixed_locks: [
+                mixed_lock_takes_all_or_none,
+                mixed_locks_never_deadlock,
+                mixed_lock_is_reentered_by_name,
+                repeated_names_are_merged,
+                incompatible_locks_are_refused,
+            ],
+            slots: [
+                each_slot_runs_once_across_clients,
+                failed_or_lost_run_is_retried,
+                nested_slot_is_not_undone,
+                unsuitable_lock_or_record_is_refused,
+            ],
             admin: [
                 inspect_lists_holders_and_waiters,
                 inspect_reports_timestamps_and_owners,
@@ -244,6 +257,9 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
     keyed_cache::write_invalidates_one_key,
     label::label_survives_a_detach,
     lock::keep_free_retains_an_idle_lock,
+    mixed_locks::mixed_lock_takes_all_or_none,
+    mixed_locks::mixed_locks_never_deadlock,
+    mixed_locks::repeated_names_are_merged,
     permits::available_permits_counts_weights,
     permits::partial_release_admits_a_waiter,
     permits::paused_semaphore_keeps_its_waiters,
@@ -256,6 +272,10 @@ backend!(#[ignore = "needs Redis"] redisson, Setup::Shared(Service::redisson), u
     semaphore::permits_are_not_reentrant,
     semaphore::try_lock_finds_free_permits_beside_local_waiters,
     semaphore::weighted_acquire_is_not_starved,
+    slots::each_slot_runs_once_across_clients,
+    slots::failed_or_lost_run_is_retried,
+    slots::nested_slot_is_not_undone,
+    slots::unsuitable_lock_or_record_is_refused,
 ]);
 
 #[cfg(feature = "zookeeper")]
@@ -319,6 +339,7 @@ async fn redlock() -> crate::Result {
     crate::fair_lock::waiters_acquire_in_fifo_order(&fresh()).await?;
     crate::fair_lock::fair_readers_and_writers_keep_their_order(&fresh()).await?;
     crate::label::holders_and_waiters_show_their_labels(&fresh()).await?;
+    crate::mixed_locks::mixed_lock_is_reentered_by_name(&fresh()).await?;
     crate::admin::force_release_notifies_the_holder(&fresh()).await?;
     crate::blocked_workers::one_blocked_worker_affects_no_other_task(&fresh()).await?;
     crate::blocked_workers::blocked_runtime_keeps_locks_only_for_blocking_work(&fresh()).await?;

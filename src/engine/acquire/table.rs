@@ -110,6 +110,10 @@ impl Drop for LockTable {
 }
 
 impl LockEntry {
+    pub fn table(&self) -> &Arc<LockTable> {
+        &self.table
+    }
+
     pub fn session(&self) -> &Arc<Session> {
         &self.table.session
     }

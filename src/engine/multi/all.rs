@@ -1,4 +1,4 @@
-//! `lock_all`: one atomic request if possible, otherwise name by name with backoff.
+//! `lock_all` and `Lock::all`: one atomic request if possible, otherwise name by name with backoff.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,12 +10,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::MAX_CONCURRENT_REQUESTS;
 use super::partial::{Complete, Partial};
 use super::tokens::unify_tokens;
-use crate::engine::acquire::Acquire;
 use crate::engine::acquire::table::LockEntry;
+use crate::engine::acquire::{Acquire, AcquireResult, LockOptions};
 use crate::engine::lease::hold::Hold;
 use crate::engine::local::claim::Claim;
 use crate::engine::session::RETRY_DELAY;
 use crate::error::LockError;
+use crate::protocol::ALL_PERMITS;
 
 /// The most names in one atomic request, which blocks the server while it runs.
 const MAX_ATOMIC_NAMES: usize = 8192;
@@ -26,6 +27,23 @@ const SEQUENTIAL_NAMES: usize = 8;
 /// How long `acquire_all` first waits for one name while it holds others.
 const INITIAL_BACKOFF_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// One name, and how to acquire it.
+#[derive(Clone, Copy)]
+struct Member<'a> {
+    entry: &'a Arc<LockEntry>,
+    acquire: &'a Acquire<'a>,
+}
+
+impl Member<'_> {
+    fn lease(&self) -> Duration {
+        self.acquire.lease(self.entry)
+    }
+
+    async fn run(self, deadline: Instant) -> AcquireResult {
+        self.acquire.run(self.entry, deadline).await
+    }
+}
+
 /// The outcome of one pass over the names.
 enum Pass {
     Complete(Partial),
@@ -33,27 +51,37 @@ enum Pass {
     TimedOut,
 }
 
-/// Acquires every entry. They must be sorted by name.
+/// Acquires every entry. They must be sorted by name. `options` has one element per entry, or one
+/// for all.
 ///
 /// The common order keeps multi-locks from deadlocking with each other, but not with a caller that
 /// holds a later name and requests an earlier one. So a pass that waits too long for one name backs
 /// off and releases the others. The next pass allows twice as long as that wait took in the end,
 /// which prevents starvation.
 pub async fn acquire_all(
-    acquire: Acquire<'_>,
     entries: &[Arc<LockEntry>],
+    options: &[LockOptions],
     deadline: Instant,
 ) -> Result<Option<Complete>, LockError> {
-    let acquire = acquire.for_multi_lock();
+    let acquires: Vec<_> = (options.iter())
+        .map(|options| Acquire::new(options).for_multi_lock())
+        .collect();
+    let members: Vec<_> = (entries.iter().zip(acquires.iter().cycle()))
+        .map(|(entry, acquire)| Member { entry, acquire })
+        .collect();
     // A single attempt has no time limit: it must reach every name.
     let cutoff = (Instant::now() < deadline).then_some(deadline);
-    let mut atomically = try_atomically(&acquire, entries).await?;
+    let is_exclusive = |it: &LockOptions| it.kind.permits(it.weight) == ALL_PERMITS;
+    let mut atomically = None;
+    if options.iter().all(is_exclusive) {
+        atomically = try_atomically(&members).await?;
+    }
     // Jitter keeps two deadlocked multi-locks from backing off in step.
     let mut backoff_timeout = INITIAL_BACKOFF_TIMEOUT.mul_f64(1.0 + fastrand::f64() / 4.0);
     loop {
         let pass = match atomically.take() {
             Some(partial) => Pass::Complete(partial),
-            None => acquire_in_order(&acquire, entries, cutoff, backoff_timeout).await?,
+            None => acquire_in_order(&members, cutoff, backoff_timeout).await?,
         };
         match pass {
             Pass::Complete(mut partial) => {
@@ -76,22 +104,21 @@ pub async fn acquire_all(
     }
 }
 
-async fn try_atomically(
-    acquire: &Acquire<'_>,
-    entries: &[Arc<LockEntry>],
-) -> Result<Option<Partial>, LockError> {
-    if entries.len() > MAX_ATOMIC_NAMES || entries.iter().any(|entry| acquire.is_reentry(entry)) {
+/// One request can acquire only exclusive locks with a common lease.
+async fn try_atomically(members: &[Member<'_>]) -> Result<Option<Partial>, LockError> {
+    let lease = members[0].lease();
+    let is_new = |it: &Member| it.lease() == lease && !it.acquire.is_reentry(it.entry);
+    if members.len() > MAX_ATOMIC_NAMES || !members.iter().all(is_new) {
         return Ok(None);
     }
-    let mut holds: Vec<_> = entries
-        .iter()
-        .map(|entry| acquire.new_hold(entry))
+    let mut holds: Vec<_> = (members.iter())
+        .map(|member| member.acquire.new_hold(member.entry))
         .collect();
     if Hold::try_acquire_all(&mut holds).await?.is_none() {
         return Ok(None);
     }
-    let mut partial = Partial::new(acquire.lease(&entries[0]));
-    for (entry, hold) in entries.iter().zip(holds) {
+    let mut partial = Partial::new(lease);
+    for (Member { entry, acquire }, hold) in members.iter().zip(holds) {
         let claim = Claim::dedicated(hold);
         entry.on_acquired(&claim);
         partial.push(acquire.part_for(entry, claim));
@@ -100,26 +127,26 @@ async fn try_atomically(
 }
 
 async fn acquire_in_order(
-    acquire: &Acquire<'_>,
-    entries: &[Arc<LockEntry>],
+    members: &[Member<'_>],
     cutoff: Option<Instant>,
     backoff_timeout: Duration,
 ) -> Result<Pass, LockError> {
-    let mut partial = Partial::new(acquire.lease(&entries[0]));
+    let shortest_lease = members.iter().map(Member::lease).min();
+    let mut partial = Partial::new(shortest_lease.unwrap_or_default());
     let deadline = cutoff.unwrap_or_else(Instant::now);
     loop {
         if partial.parts.len() >= SEQUENTIAL_NAMES {
-            let missing = &entries[partial.parts.len()..];
-            add_free_prefix(&mut partial, acquire, missing, cutoff).await;
-            if partial.parts.len() < entries.len() && has_passed(cutoff) {
+            let missing = &members[partial.parts.len()..];
+            add_free_prefix(&mut partial, missing, cutoff).await;
+            if partial.parts.len() < members.len() && has_passed(cutoff) {
                 return Ok(Pass::TimedOut);
             }
         }
-        let Some(entry) = entries.get(partial.parts.len()) else {
+        let Some(member) = members.get(partial.parts.len()) else {
             break;
         };
         let started = Instant::now();
-        let mut next = pin!(acquire.run(entry, deadline));
+        let mut next = pin!(member.run(deadline));
         let next = if partial.parts.is_empty() {
             next.await?
         } else if let Ok(result) = timeout(backoff_timeout, partial.hold_during(&mut next)).await {
@@ -132,10 +159,10 @@ async fn acquire_in_order(
             };
             partial.push(awaited);
             // The other names are now out of order, so they must not be waited for.
-            let mut others = entries.to_vec();
-            others.retain(|other| !Arc::ptr_eq(other, entry));
-            add_free_prefix(&mut partial, acquire, &others, cutoff).await;
-            return Ok(if partial.parts.len() == entries.len() {
+            let mut others = members.to_vec();
+            others.retain(|other| !Arc::ptr_eq(other.entry, member.entry));
+            add_free_prefix(&mut partial, &others, cutoff).await;
+            return Ok(if partial.parts.len() == members.len() {
                 Pass::Complete(partial)
             } else {
                 Pass::BackedOff {
@@ -160,23 +187,22 @@ fn has_passed(cutoff: Option<Instant>) -> bool {
 /// The number of concurrent attempts doubles, so at most half of them are wasted.
 async fn add_free_prefix(
     partial: &mut Partial,
-    acquire: &Acquire<'_>,
-    mut entries: &[Arc<LockEntry>],
+    mut members: &[Member<'_>],
     cutoff: Option<Instant>,
 ) {
     let mut width = 1;
-    while !entries.is_empty() && !has_passed(cutoff) {
-        let (window, rest) = entries.split_at(width.min(entries.len()));
-        let attempts = join_all(window.iter().map(async |entry| {
-            let part = acquire.run(entry, Instant::now()).await.ok()??;
-            part.make_provisional(acquire.lease(entry));
+    while !members.is_empty() && !has_passed(cutoff) {
+        let (window, rest) = members.split_at(width.min(members.len()));
+        let attempts = join_all(window.iter().map(async |member| {
+            let part = member.run(Instant::now()).await.ok()??;
+            part.make_provisional(member.lease());
             Some(part)
         }));
         for part in partial.hold_during(attempts).await {
             let Some(part) = part else { return };
             partial.push(part);
         }
-        entries = rest;
+        members = rest;
         width = (width * 2).min(MAX_CONCURRENT_REQUESTS);
     }
 }

@@ -99,7 +99,8 @@ async fn permits(a: &Client, b: &Client) -> TestResult {
     assert_eq!((guard.permits(), pool.available_permits().await?), (1, 3));
     pool.resize(10).await?;
     assert_eq!(pool.available_permits().await?, 9);
-    assert!(matches!(pool.resize(0).await, Err(LockError::Refused(_))));
+    let too_large = pool.resize(u32::MAX).await;
+    assert!(matches!(too_large, Err(LockError::Refused(_))));
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use lockwright::{Client, Guard, Lock, cli_support};
+use lockwright::{Client, Guard, Lock, TicketInfo, cli_support};
 use tokio::time::{Instant, timeout};
 
 use super::ancestors::{Ancestors, NameGroup};
@@ -36,10 +36,13 @@ pub struct LockArgs {
     conflict_exit_code: exit::Code,
     /// Print nothing while waiting or if the lock is busy. Errors are still printed
     #[arg(short, long)]
-    quiet: bool,
+    pub quiet: bool,
     /// Acquire in FIFO order (guaranteed only if every client uses a fair lock)
-    #[arg(long, group = "kind")]
+    #[arg(long)]
     fair: bool,
+    /// Name this job in `ls`, the dashboard and other runs' messages (at most 40 bytes)
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
     /// Acquire a read lock, shared with other readers
     #[arg(short = 's', long, visible_alias = "shared", group = "kind")]
     read: bool,
@@ -57,11 +60,10 @@ pub struct LockArgs {
 impl LockArgs {
     /// Re-enters the names that an ancestor holds, and then acquires the others.
     pub async fn acquire(&self, client: &Client, ancestors: &Ancestors) -> Result<HeldLocks> {
-        if self.names.len() > 1 && (self.fair || self.read || self.write || self.permits.is_some())
-        {
+        if self.names.len() > 1 && (self.read || self.write || self.permits.is_some()) {
             let names = self.quoted_names();
             let message =
-                format!("--fair, --read, --write and --permits require one name, got {names}");
+                format!("--read, --write and --permits require one name, got {names}");
             return Err(CliError::new(exit::ERROR, message));
         }
         let mut groups = ancestors.group(client, &self.names).await?;
@@ -140,16 +142,17 @@ impl LockArgs {
         Err(CliError::new(self.conflict_exit_code, message))
     }
 
-    fn build_lock(&self, client: &Client) -> Lock {
+    pub fn build_lock(&self, client: &Client) -> Lock {
         let names = self.names.iter().map(String::as_str);
-        match (&self.names[..], self.permits) {
+        let lock = match (&self.names[..], self.permits) {
             _ if self.any => client.lock_any(names),
             ([name], Some(permits)) => client.semaphore(name, permits),
-            ([name], _) if self.fair => client.fair_lock(name),
             ([name], _) if self.read => client.rw_lock(name).read(),
             ([name], _) if self.write => client.rw_lock(name).write(),
             _ => client.lock_all(names),
-        }
+        };
+        let lock = if self.fair { lock.fair() } else { lock };
+        lock.label(self.label.as_deref().unwrap_or_default())
     }
 
     /// Names the holders of the first lock that has any. Returns `None` if the lookup fails.
@@ -158,7 +161,7 @@ impl LockArgs {
             if let Some(lock) = holders::find_lock(client, name).await.ok()?
                 && !lock.holders.is_empty()
             {
-                let clients: BTreeSet<_> = lock.holders.iter().map(holders::client_name).collect();
+                let clients: BTreeSet<_> = lock.holders.iter().map(holder_name).collect();
                 let clients = Vec::from_iter(clients).join(", ");
                 return Some(format!("lock {name:?} is held by {clients}"));
             }
@@ -169,6 +172,15 @@ impl LockArgs {
     fn quoted_names(&self) -> String {
         let quoted: Vec<_> = self.names.iter().map(|name| format!("{name:?}")).collect();
         quoted.join(", ")
+    }
+}
+
+/// Returns the client's name and any label, such as `web-3 (invoice 42)`.
+fn holder_name(holder: &TicketInfo) -> String {
+    let client = holders::client_name(holder);
+    match &holder.label {
+        Some(label) => format!("{client} ({})", output::escape_controls(label)),
+        None => client,
     }
 }
 

@@ -7,7 +7,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use lockwright::cli_support::{Feature, backend_name, supports};
+use lockwright::cli_support::{Feature, Slot, backend_name, supports};
 use lockwright::{Client, LockError};
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -18,6 +18,7 @@ use acquire::LockArgs;
 use ancestors::Ancestors;
 use held::HeldLocks;
 use signals::Signals;
+use slot::SlotArgs;
 
 mod acquire;
 mod ancestors;
@@ -25,6 +26,7 @@ mod held;
 mod job;
 mod process_tree;
 mod signals;
+mod slot;
 mod supervisor;
 mod tokens;
 pub mod watchdog;
@@ -56,6 +58,8 @@ const SLOW_RELEASE_DELAY: Duration = Duration::from_secs(1);
 pub struct Run {
     #[command(flatten)]
     lock: LockArgs,
+    #[command(flatten)]
+    slot: SlotArgs,
     /// The program to run, and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -69,16 +73,19 @@ pub struct Run {
 
 impl Run {
     pub async fn execute(self, url: &str) -> Result<exit::Code> {
+        let scheduled = self.slot.time();
         let mut signals = Signals::install()?;
         let client = tokio::select! {
             client = Client::connect(url) => client?,
             signal = signals.recv() => return Ok(exit::from_signal(signal)),
         };
         self.check_support(&client)?;
+        let slot = scheduled.map(|time| Slot::new(&self.lock.build_lock(&client), time));
+        let slot = slot.transpose()?;
 
         let ancestors = Ancestors::from_env();
         let locks = tokio::select! {
-            locks = self.lock.acquire(&client, &ancestors) => locks?,
+            locks = self.acquire_if_due(&client, &ancestors, slot.as_ref()) => locks?,
             signal = signals.recv() => {
                 // Leave the queue before exiting, unless a second signal arrives.
                 tokio::select! {
@@ -87,6 +94,12 @@ impl Run {
                 }
                 return Ok(exit::from_signal(signal));
             }
+        };
+        let Some(locks) = locks else {
+            if !self.lock.quiet {
+                output::report("skipped: the job has already run for this slot or a later one");
+            }
+            return Ok(exit::SUCCESS);
         };
 
         let mut command = Command::new(&self.command[0]);
@@ -107,7 +120,7 @@ impl Run {
             signals.recv().await
         };
         tokio::select! {
-            outcome = self.release_or_keep(locks, outcome) => outcome,
+            outcome = self.finish(locks, slot, outcome) => outcome,
             signal = interrupted => Ok(exit::from_signal(signal)),
         }
     }
@@ -122,6 +135,51 @@ impl Run {
             return Err(CliError::new(exit::ERROR, message));
         }
         Ok(())
+    }
+
+    /// Returns `None` if the slot is completed, before or after the wait for the lock.
+    async fn acquire_if_due(
+        &self,
+        client: &Client,
+        ancestors: &Ancestors,
+        slot: Option<&Slot>,
+    ) -> Result<Option<HeldLocks>> {
+        let is_completed = async || match slot {
+            Some(slot) => slot.is_completed().await,
+            None => Ok(false),
+        };
+        if is_completed().await? {
+            return Ok(None);
+        }
+        let locks = self.lock.acquire(client, ancestors).await?;
+        match is_completed().await {
+            Ok(false) => Ok(Some(locks)),
+            completed => {
+                // No command has run, so a loss does not matter.
+                let _ = locks.unlock().await;
+                Ok(completed.map(|_| None)?)
+            }
+        }
+    }
+
+    /// Records a successful command in its slot, and then gives up the locks.
+    async fn finish(
+        &self,
+        locks: HeldLocks,
+        slot: Option<Slot>,
+        mut outcome: Result<exit::Code>,
+    ) -> Result<exit::Code> {
+        if let (Some(slot), Ok(exit::SUCCESS)) = (slot, &outcome)
+            && let Err(error) = slot.complete(locks.token()).await
+        {
+            let code = match error {
+                LockError::Lost => exit::LOCK_LOST,
+                _ => exit::ERROR,
+            };
+            let message = format!("the command succeeded, but its slot may run again: {error}");
+            outcome = Err(CliError::new(code, message));
+        }
+        self.release_or_keep(locks, outcome).await
     }
 
     /// Returns the command's outcome, unless the lock turns out to have been lost.

@@ -1,0 +1,148 @@
+//! Running a scheduled job once per slot, with a lock and a fenced value.
+//!
+//! The fenced value `<name>:slot` is `completed <Unix time in ms>`, the latest slot whose work has
+//! succeeded. It never decreases, so it can rule a slot out even without the lock.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::fenced::Fenced;
+use super::held::Held;
+use super::lock::Lock;
+use crate::error::LockError;
+use crate::owner::Owner;
+use crate::protocol::Kind;
+
+/// One scheduled time of the job that a lock protects.
+pub struct Slot {
+    record: Fenced,
+    record_name: String,
+    millis: u128,
+}
+
+impl Lock {
+    /// Like [`call`](Lock::call), but runs `work` only if it has not yet succeeded for the
+    /// scheduled time `slot` or a later one, in any client. Otherwise returns `Ok(None)`.
+    ///
+    /// Every host passes the time that the job was scheduled for, not the time at which it started.
+    /// Times are compared in milliseconds. While one host runs the job, the others wait for the
+    /// lock, and the next one takes over if the work fails or its host crashes.
+    ///
+    /// The latest completed slot is stored in the [fenced value](crate::Fenced) `<name>:slot`,
+    /// after the work has returned `Ok`. If the host crashes in between, the job runs again.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Lock::call). Before `work` starts, this fails with [`LockError::Refused`]
+    /// unless the lock is an exclusive, fair or write lock on one name, and the backend has fenced
+    /// values.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work` and releases the lock. The slot then counts as completed
+    /// only if the work had succeeded and the record was already being written.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::{Duration, UNIX_EPOCH};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// # async fn send_invoices() -> anyhow::Result<u32> { Ok(12) }
+    /// let invoices = client.lock("invoices");
+    /// let first_of_march = UNIX_EPOCH + Duration::from_secs(1_803_859_200);
+    /// assert_eq!(invoices.call_once(first_of_march, |_| send_invoices()).await?, Some(12));
+    /// assert_eq!(invoices.call_once(first_of_march, |_| send_invoices()).await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "cron", alias = "ShedLock", alias = "SchedulerLock")]
+    pub fn call_once<F, Fut, T, E>(
+        &self,
+        slot: SystemTime,
+        work: F,
+    ) -> impl Future<Output = Result<Option<T>, E>> + use<F, Fut, T, E>
+    where
+        F: FnOnce(Held) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: From<LockError>,
+    {
+        let lock = self.clone();
+        async move {
+            let slot = Slot::new(&lock, slot)?;
+            // A late host need not wait for the work of a later slot.
+            if slot.is_completed().await? {
+                return Ok(None);
+            }
+            // Callers with the same owner share the lock, so they need one that ignores owners.
+            let turn = Owner::current().map(|_| lock.companion(slot.record_name.clone()));
+            let in_turn = |held: Held| async move {
+                match turn {
+                    Some(turn) => turn.call(|_| slot.run(held, work)).await,
+                    None => slot.run(held, work).await,
+                }
+            };
+            lock.call(in_turn).await
+        }
+    }
+}
+
+impl Slot {
+    /// Fails if `lock` does not exclude all other runs of the job.
+    pub fn new(lock: &Lock, time: SystemTime) -> Result<Self, LockError> {
+        lock.validate()?;
+        let name = lock.display_name();
+        let is_exclusive = matches!(lock.options.kind, Kind::Exclusive | Kind::Fair | Kind::Write);
+        if !is_exclusive || lock.names().count() > 1 {
+            return Err(LockError::Refused(format!(
+                "cannot run {name:?} once per slot: expected an exclusive lock on one name"
+            )));
+        }
+        let since_epoch = time.duration_since(UNIX_EPOCH).map_err(|_| {
+            LockError::Refused(format!("invalid slot for {name:?}: expected 1970 or later"))
+        })?;
+        let record_name = format!("{name}:slot");
+        Ok(Self {
+            record: Fenced::new(lock.session().clone(), record_name.clone()),
+            record_name,
+            millis: since_epoch.as_millis(),
+        })
+    }
+
+    /// Returns whether the job has succeeded for this slot or a later one.
+    pub async fn is_completed(&self) -> Result<bool, LockError> {
+        let Some(text) = self.record.get().await? else {
+            return Ok(false);
+        };
+        match text.strip_prefix("completed ").map(str::parse::<u128>) {
+            Some(Ok(latest)) => Ok(latest >= self.millis),
+            _ => Err(LockError::Refused(format!(
+                "the fenced value {:?} does not record a slot (choose another name)",
+                self.record_name
+            ))),
+        }
+    }
+
+    /// Records the job's success. `token` is that of the lock, which must still be held.
+    pub async fn complete(&self, token: i64) -> Result<(), LockError> {
+        // The work may have re-entered the lock and completed a later slot.
+        if self.is_completed().await? {
+            return Ok(());
+        }
+        let text = format!("completed {}", self.millis);
+        self.record.set(token, &text).await
+    }
+
+    async fn run<Fut, T, E>(self, held: Held, work: impl FnOnce(Held) -> Fut) -> Result<Option<T>, E>
+    where
+        Fut: Future<Output = Result<T, E>>,
+        E: From<LockError>,
+    {
+        if self.is_completed().await? {
+            return Ok(None);
+        }
+        let output = work(held.clone()).await?;
+        self.complete(held.token()).await?;
+        Ok(Some(output))
+    }
+}

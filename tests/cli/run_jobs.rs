@@ -1,0 +1,104 @@
+//! `lockwright run` as a job runner: fair queues, labels and schedule slots.
+
+use crate::Result;
+use crate::clients::{wait_for_waiters, wait_until_no_locks};
+use crate::harness::{Fixture, Outcome};
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn every_kind_of_lock_can_be_fair() -> Result {
+    let fixture = Fixture::new().await?;
+    let client = &fixture.client;
+    for kind in ["a", "a b", "a --any", "a --read", "a --write", "a --permits 2"] {
+        let guard = client.lock("a").await?;
+        let command = format!("run {kind} --fair -- echo ran");
+        let run = fixture.command(&command).spawn()?;
+        wait_for_waiters(client, "a", 1).await;
+        let ticket = &client.inspect("a").await?[0].waiters[0].ticket;
+        assert!(ticket.contains(":0"), "{kind}: {ticket} is not fair");
+        guard.unlock().await?;
+        Outcome::of(run).await?.assert_code(0).assert_stdout("ran");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn busy_message_shows_the_label_as_text() -> Result {
+    let fixture = Fixture::new().await?;
+    let _guard = fixture.client.lock("a").label("job 7\x1b[2J").await?;
+    let busy = fixture.run("run a -n -- :").await?;
+    busy.assert_error(124, r"is held by web-3 (job 7\u{1b}[2J)");
+
+    let running = "run b --label backup -- echo ready; exec sleep 1000";
+    let _running = fixture.start(running).await?;
+    let busy = fixture.run("run b -n -- :").await?;
+    busy.assert_error(124, " (backup)");
+    let too_long = format!("run c --label {} -- echo ran", "x".repeat(41));
+    fixture.run(&too_long).await?.assert_error(125, "40 bytes");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn command_succeeds_once_per_slot() -> Result {
+    let fixture = Fixture::new().await?;
+    for (args, code, runs) in [
+        // The first period began in 1970.
+        ("--every 36500d -- echo ran", 0, true),
+        ("--every 36500d -- echo ran", 0, false),
+        ("--slot 2001-09-09 -- echo ran; exit 3", 3, true),
+        ("--slot 2001-09-09 -- echo ran", 0, true),
+        ("--slot 2001-09-09T00:00:00Z -- echo ran", 0, false),
+        ("--slot 2001-09-09T01:46:40Z -- echo ran", 0, true),
+        ("--slot 1000000000 -- echo ran", 0, false),
+        ("--slot 2001-09-08 -- echo ran", 0, false),
+        ("--every 1h -- echo ran", 0, true),
+    ] {
+        let outcome = fixture.run(&format!("run a {args}")).await?;
+        outcome.assert_code(code);
+        assert_eq!(outcome.stdout == "ran\n", runs, "{args}");
+        assert_eq!(outcome.stderr.contains("skipped"), !runs, "{args}");
+    }
+    let quiet = fixture.run("run a -q --slot 0 -- echo ran").await?;
+    assert_eq!((&*quiet.assert_code(0).stdout, &*quiet.stderr), ("", ""));
+    wait_until_no_locks(&fixture.client).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn waiting_host_takes_over_a_failed_slot() -> Result {
+    let fixture = Fixture::new().await?;
+    let first = "run a --slot 60 -- echo ready; exec sleep 1000";
+    let first = fixture.start(first).await?;
+    let host = || fixture.command("run a --slot 60 -- echo ran").spawn();
+    let (second, third) = (host()?, host()?);
+    wait_for_waiters(&fixture.client, "a", 2).await;
+    first.signal("TERM");
+    let (second, third) = (Outcome::of(second).await?, Outcome::of(third).await?);
+    let output = [&second, &third].map(|host| &*host.assert_code(0).stdout);
+    assert_eq!(output.concat(), "ran\n");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn unusable_slot_is_refused_before_the_command() -> Result {
+    let fixture = Fixture::new().await?;
+    let redisson = format!("--slot 1 --url redisson://127.0.0.1:{}", fixture.server.port());
+    for (args, message) in [
+        ("--slot tomorrow", "expected Unix seconds"),
+        ("--slot 1800000000000", "expected Unix seconds"),
+        ("--every 0", "at least 1ms"),
+        ("--every 1h --slot 1", "cannot be used with"),
+        ("--slot 1 --read", "exclusive lock on one name"),
+        ("--slot 1 b", "exclusive lock on one name"),
+        (&redisson, "does not support fenced values"),
+    ] {
+        let outcome = fixture.run(&format!("run a {args} -- echo ran")).await?;
+        outcome.assert_error(125, message);
+        assert_eq!(outcome.stdout, "");
+    }
+    Ok(())
+}
