@@ -1,52 +1,63 @@
-//! A job runner: three runners take turns in FIFO order, and report their queue positions.
+//! A job runner: three hosts share a pool of two workers, which takes jobs in FIFO order.
 
-use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
-use lockwright::{Client, Held};
+use lockwright::{Client, Lock};
+use tokio::time::sleep;
 
 mod support;
 
-/// Stands in for a database table.
-static JOBS: Mutex<VecDeque<&str>> = Mutex::new(VecDeque::new());
+const JOBS: [&str; 6] = [
+    "invoices",
+    "reminders",
+    "backups",
+    "reports",
+    "thumbnails",
+    "letters",
+];
 
-/// Runs the oldest job and returns its name, or `None` if there is no job.
-async fn run_next_job(runner: usize, held: Held) -> Option<&'static str> {
-    let job = JOBS.lock().unwrap().front().copied()?;
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    println!("runner {runner} finished {job} (token {})", held.token());
-    // Removed only when finished, so that the next runner retries an interrupted job.
-    JOBS.lock().unwrap().pop_front()
+fn workers(client: &Client) -> Lock {
+    client
+        .semaphore("workers", 2)
+        .fair()
+        .lease(Duration::from_secs(10)) // bounds the delay after a crash
+        .max_hold(Duration::from_secs(60)) // cancels a job that hangs
 }
 
-async fn run_jobs(runner: usize) -> Result<()> {
-    let client = Client::connect(support::url()).await?;
-    let turn = client
-        .fair_lock("jobs")
-        .lease(Duration::from_secs(5)) // bounds the delay after a crash
-        .max_hold(Duration::from_secs(60)) // cancels a job that hangs
-        .on_wait(move |ahead| println!("runner {runner} is queued, {ahead} ahead"));
-    loop {
-        let finished = turn.with(|held| run_next_job(runner, held)).await?;
-        if finished.is_none() {
-            return Ok(());
-        }
-    }
+async fn run(client: Client, job: &str) -> Result<()> {
+    let work = async |_| {
+        println!("started {job}");
+        sleep(Duration::from_millis(200)).await;
+        println!("finished {job}");
+        Ok(())
+    };
+    workers(&client).label(job).call(work).await
+}
+
+/// Returns the labels of the waiting jobs, as `lockwright ls` shows them.
+async fn queue(client: &Client) -> Result<Vec<String>> {
+    let locks = client.inspect("workers").await?;
+    let waiters = locks.into_iter().flat_map(|lock| lock.waiters);
+    Ok(waiters.filter_map(|waiter| waiter.label).collect())
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    JOBS.lock().unwrap().extend([
-        "invoices",
-        "reminders",
-        "backups",
-        "reports",
-        "thumbnails",
-        "letters",
-    ]);
-    try_join_all((1..=3).map(run_jobs)).await?;
-    Ok(())
+    let operator = Client::connect(support::url()).await?;
+    let hosts = try_join_all((0..3).map(|_| Client::connect(support::url()).into_future())).await?;
+
+    workers(&operator).resize(0).await?; // pauses the pool: jobs queue, and none starts
+    let mut runs = Vec::new();
+    for (job, host) in JOBS.into_iter().zip(hosts.iter().cycle()) {
+        runs.push(tokio::spawn(run(host.clone(), job)));
+        while !queue(&operator).await?.iter().any(|label| label == job) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+    println!("queued: {}", queue(&operator).await?.join(", "));
+
+    workers(&operator).resize(2).await?;
+    try_join_all(runs).await?.into_iter().collect()
 }

@@ -1,26 +1,26 @@
-//! A scheduled job that every host starts, but only one runs.
+//! A scheduled job that every host starts, but that succeeds only once per night.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use lockwright::Client;
 
 mod support;
 
-/// In production: longer than the spread of the hosts' start times, and shorter than a day.
-const KEEP_FOR: Duration = Duration::from_secs(2);
+const DAY: u64 = 24 * 60 * 60;
 
-async fn nightly(host: u32) -> Result<()> {
+async fn send_report(host: u32) -> Result<()> {
+    ensure!(host != 1, "the mail server is down");
+    Ok(())
+}
+
+async fn nightly(host: u32, scheduled: SystemTime) -> Result<()> {
     let client = Client::connect(support::url()).await?;
     let report = client.lock("nightly-report");
-    let job = report.try_with_for(Duration::ZERO, |held| async move {
-        // Returning early with an error would release the lock for another host to retry.
-        println!("host {host}: sent the report");
-        held.keep_for(KEEP_FOR)
-    });
-    match job.await? {
-        Some(result) => result?,
-        None => println!("host {host}: skipped, the job is running or done"),
+    match report.call_once(scheduled, |_| send_report(host)).await {
+        Ok(Some(())) => println!("host {host}: sent the report"),
+        Ok(None) => println!("host {host}: skipped, the report is already sent"),
+        Err(error) => println!("host {host}: failed, {error}"),
     }
     Ok(())
 }
@@ -29,8 +29,9 @@ async fn nightly(host: u32) -> Result<()> {
 async fn main() -> Result<()> {
     // The memory backend exists only while it has a client.
     let _keep_alive = Client::connect(support::url()).await?;
+    let midnight = UNIX_EPOCH + Duration::from_secs(UNIX_EPOCH.elapsed()?.as_secs() / DAY * DAY);
     for host in 1..=3 {
-        nightly(host).await?;
+        nightly(host, midnight).await?;
     }
     Ok(())
 }

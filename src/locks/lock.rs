@@ -171,7 +171,9 @@ impl Lock {
     /// ```
     #[doc(alias = "isHeldByCurrentThread")]
     pub fn is_held_by_caller(&self) -> bool {
-        let mut held = self.acquires().map(|(entry, it)| it.is_held_by_caller(entry));
+        let mut held = self
+            .acquires()
+            .map(|(entry, it)| it.is_held_by_caller(entry));
         match self.selection {
             Selection::All => !self.entries.is_empty() && held.all(|is_held| is_held),
             Selection::Any => held.any(|is_held| is_held),

@@ -104,7 +104,9 @@ impl Lock {
             validate::semaphore_size(permits)?;
         }
         self.session().capabilities().require(Feature::Resize)?;
-        self.request_size(Operation::Resize, &request).await.map(drop)
+        self.request_size(Operation::Resize, &request)
+            .await
+            .map(drop)
     }
 
     fn semaphore_request(&self, method: &str) -> Result<Request, LockError> {
@@ -120,7 +122,11 @@ impl Lock {
         })
     }
 
-    async fn request_size(&self, operation: Operation, request: &Request) -> Result<u32, LockError> {
+    async fn request_size(
+        &self,
+        operation: Operation,
+        request: &Request,
+    ) -> Result<u32, LockError> {
         match self
             .session()
             .with_retry(|backend| backend.call(operation, request))

@@ -92,7 +92,10 @@ impl Slot {
     pub fn new(lock: &Lock, time: SystemTime) -> Result<Self, LockError> {
         lock.validate()?;
         let name = lock.display_name();
-        let is_exclusive = matches!(lock.options.kind, Kind::Exclusive | Kind::Fair | Kind::Write);
+        let is_exclusive = matches!(
+            lock.options.kind,
+            Kind::Exclusive | Kind::Fair | Kind::Write
+        );
         if !is_exclusive || lock.names().count() > 1 {
             return Err(LockError::Refused(format!(
                 "cannot run {name:?} once per slot: expected an exclusive lock on one name"
@@ -133,7 +136,11 @@ impl Slot {
         self.record.set(token, &text).await
     }
 
-    async fn run<Fut, T, E>(self, held: Held, work: impl FnOnce(Held) -> Fut) -> Result<Option<T>, E>
+    async fn run<Fut, T, E>(
+        self,
+        held: Held,
+        work: impl FnOnce(Held) -> Fut,
+    ) -> Result<Option<T>, E>
     where
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 #[path = "../support/clients.rs"]
 mod clients;
+mod fair_order;
 mod harness;
 mod scenarios;
 #[path = "../support/mod.rs"]

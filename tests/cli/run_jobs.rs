@@ -9,7 +9,14 @@ use crate::harness::{Fixture, Outcome};
 async fn every_kind_of_lock_can_be_fair() -> Result {
     let fixture = Fixture::new().await?;
     let client = &fixture.client;
-    for kind in ["a", "a b", "a --any", "a --read", "a --write", "a --permits 2"] {
+    for kind in [
+        "a",
+        "a b",
+        "a --any",
+        "a --read",
+        "a --write",
+        "a --permits 2",
+    ] {
         let guard = client.lock("a").await?;
         let command = format!("run {kind} --fair -- echo ran");
         let run = fixture.command(&command).spawn()?;
@@ -86,7 +93,10 @@ async fn waiting_host_takes_over_a_failed_slot() -> Result {
 #[ignore = "needs Redis"]
 async fn unusable_slot_is_refused_before_the_command() -> Result {
     let fixture = Fixture::new().await?;
-    let redisson = format!("--slot 1 --url redisson://127.0.0.1:{}", fixture.server.port());
+    let redisson = format!(
+        "--slot 1 --url redisson://127.0.0.1:{}",
+        fixture.server.port()
+    );
     for (args, message) in [
         ("--slot tomorrow", "expected Unix seconds"),
         ("--slot 1800000000000", "expected Unix seconds"),

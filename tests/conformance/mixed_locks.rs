@@ -25,7 +25,10 @@ pub async fn mixed_lock_takes_all_or_none(backend: &Backend) -> Result {
     assert_eq!(global.available_permits().await?, 2);
     assert!(other.rw_lock("config").write().try_lock().await?.is_none());
     for lock in other.inspect("*").await? {
-        assert_eq!(lock.holders.iter().filter(|it| it.label.is_some()).count(), 1);
+        assert_eq!(
+            lock.holders.iter().filter(|it| it.label.is_some()).count(),
+            1
+        );
     }
     let partial = second.release_permits(1).await;
     assert!(matches!(partial, Err(LockError::Refused(_))));
@@ -33,12 +36,18 @@ pub async fn mixed_lock_takes_all_or_none(backend: &Backend) -> Result {
     // A waiter does not keep the other names for long.
     let third = tokio::spawn(lock.lock());
     wait_for_waiters(&one, "tenant", 1).await?;
-    with_timeout(global.weight(2).lock()).await?.unlock().await?;
+    with_timeout(global.weight(2).lock())
+        .await?
+        .unlock()
+        .await?;
     first.unlock().await?;
     with_timeout(third).await??.unlock().await?;
 
     let token = second.token();
-    assert!(matches!(second.detach(HOUR).await, Err(LockError::Refused(_))));
+    assert!(matches!(
+        second.detach(HOUR).await,
+        Err(LockError::Refused(_))
+    ));
     assert!(other.rw_lock("config").write().await?.token() > token);
     wait_until_no_locks(&one).await
 }
@@ -109,7 +118,10 @@ pub async fn incompatible_locks_are_refused(backend: &Backend) -> Result {
         vec![pair().weight(2), one.lock("c")],
     ] {
         let lock = Lock::all(locks);
-        assert!(matches!(lock.lock().await, Err(LockError::Refused(_))), "{lock:?}");
+        assert!(
+            matches!(lock.lock().await, Err(LockError::Refused(_))),
+            "{lock:?}"
+        );
     }
     assert_eq!(one.inspect("*").await?, []);
     Ok(())

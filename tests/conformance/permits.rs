@@ -134,7 +134,10 @@ pub async fn paused_semaphore_keeps_its_waiters(backend: &Backend) -> Result {
     for _retry in 0..2 {
         admin.resize(0).await?;
     }
-    assert_eq!((pool.size().await?, pool.available_permits().await?), (0, 0));
+    assert_eq!(
+        (pool.size().await?, pool.available_permits().await?),
+        (0, 0)
+    );
 
     let heavy = tokio::spawn(pool.clone().weight(2).lock());
     wait_for_waiters(&one, "a", 1).await?;

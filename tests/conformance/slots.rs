@@ -27,11 +27,13 @@ pub async fn each_slot_runs_once_across_clients(backend: &Backend) -> Result {
     let (count, owner) = (AtomicU32::new(0), Owner::new());
     for number in 1..=4 {
         let hosts = try_join_all((0..6).map(|host| {
-            clients[host % 3].lock("a").call_once(month(number), async |_| {
-                count.fetch_add(1, SeqCst);
-                sleep(20 * MILLI).await;
-                anyhow::Ok(())
-            })
+            clients[host % 3]
+                .lock("a")
+                .call_once(month(number), async |_| {
+                    count.fetch_add(1, SeqCst);
+                    sleep(20 * MILLI).await;
+                    anyhow::Ok(())
+                })
         }));
         // Futures of one owner share the lock, but not the slot.
         let outputs = match number % 2 {
@@ -92,7 +94,10 @@ pub async fn unsuitable_lock_or_record_is_refused(backend: &Backend) -> Result {
         (client.lock("used"), month(1)),
     ] {
         let outcome = lock.call_once(slot, async |_| panic!("the work ran")).await;
-        assert!(matches!(outcome, Err::<Option<()>, _>(LockError::Refused(_))));
+        assert!(matches!(
+            outcome,
+            Err::<Option<()>, _>(LockError::Refused(_))
+        ));
     }
     Ok(())
 }

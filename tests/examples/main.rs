@@ -187,21 +187,28 @@ fn recursive_reenters_the_lock(backend: Backend) {
 
 on_both_backends!(job_runner_runs_jobs_in_order);
 fn job_runner_runs_jobs_in_order(backend: Backend) {
-    let jobs = [
-        "invoices",
-        "reminders",
-        "backups",
-        "reports",
-        "thumbnails",
-        "letters",
-    ];
-    assert_prints(
-        backend,
-        "job_runner",
-        &jobs
-            .map(|job| format!("finished {job}"))
-            .each_ref()
-            .map(String::as_str),
+    let text = output(backend, "job_runner", &[]);
+    let jobs = "invoices, reminders, backups, reports, thumbnails, letters";
+    assert!(text.starts_with(&format!("queued: {jobs}\n")), "{text}");
+    // A job starts only when all but one of those before it have finished.
+    for (position, job) in jobs.split(", ").enumerate() {
+        let (before, _) = text.split_once(&format!("started {job}")).expect(job);
+        assert!(before.matches("finished").count() + 1 >= position, "{text}");
+    }
+    assert_eq!(text.matches("finished").count(), 6, "{text}");
+}
+
+#[cfg(feature = "clokwerk")]
+on_both_backends!(scheduler_runs_each_tick_once);
+#[cfg(feature = "clokwerk")]
+fn scheduler_runs_each_tick_once(backend: Backend) {
+    let text = output(backend, "scheduler", &[]);
+    let runs = text.lines().filter_map(|line| line.split_once(": ran"));
+    let ticks: Vec<_> = runs.map(|(tick, _)| tick).collect();
+    assert_eq!(text.lines().count(), 9, "{text}");
+    assert!(
+        ticks.len() >= 3 && ticks.is_sorted_by(|a, b| a < b),
+        "{text}"
     );
 }
 
@@ -314,7 +321,7 @@ fn nightly_job_runs_once(backend: Backend) {
     assert_prints(
         backend,
         "nightly_job",
-        &["host 1: sent", "host 2: skipped", "host 3: skipped"],
+        &["host 1: failed", "host 2: sent", "host 3: skipped"],
     );
 }
 

@@ -25,6 +25,7 @@ mod contention;
 mod credentials;
 mod data_loss;
 mod degraded_topologies;
+mod fair_pool;
 mod foreign_data;
 mod idle_waiters;
 mod lazy;

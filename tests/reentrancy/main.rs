@@ -16,6 +16,7 @@ mod model;
 mod programs;
 mod resume;
 mod sites;
+mod slots;
 mod waiting;
 
 #[path = "../support/logs.rs"]

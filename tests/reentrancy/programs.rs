@@ -84,7 +84,8 @@ type Acquire = BoxFuture<'static, Result<Option<Guard>, LockError>>;
 struct Live {
     client: usize,
     names: Vec<usize>,
-    mode: Mode,
+    /// By name.
+    modes: [Mode; 2],
     deadline: Option<u64>,
     state: State,
 }
@@ -99,9 +100,11 @@ struct Attempt {
     site: Option<GuardId>,
     client: usize,
     names: Vec<usize>,
-    mode: Mode,
+    modes: [Mode; 2],
     owner: Option<usize>,
     has_max_hold: bool,
+    is_fair: bool,
+    has_label: bool,
 }
 
 impl Program {
@@ -132,12 +135,14 @@ impl Program {
     fn attempt(&mut self) -> Attempt {
         let names = [vec![0], vec![0], vec![0], vec![0], vec![1], vec![0, 1]];
         let names = self.rng.choice(names).unwrap();
-        let is_write = names.len() > 1 || self.rng.bool();
+        let modes = [(); 2].map(|()| [Mode::Read, Mode::Write][self.rng.usize(..2)]);
         let is_mixed = (names.iter()).any(|&it| self.models[it].has_readers_beside_a_writer());
         Attempt {
             site: self.pick(true).filter(|_| self.rng.u8(..5) > 0),
             client: usize::from(self.rng.u8(..4) == 0),
-            mode: if is_write { Mode::Write } else { Mode::Read },
+            modes,
+            is_fair: self.rng.u8(..4) == 0,
+            has_label: self.rng.u8(..4) == 0,
             owner: Some(self.rng.usize(..4)).filter(|owner| *owner < 2 && !is_mixed),
             has_max_hold: self.rng.u8(..6) == 0,
             names,
@@ -154,7 +159,7 @@ impl Program {
         });
         Request {
             client: attempt.client,
-            mode: attempt.mode,
+            mode: attempt.modes[name],
             owner: attempt.owner,
             caller,
         }
@@ -162,11 +167,17 @@ impl Program {
 
     fn lock(&self, attempt: &Attempt) -> Lock {
         let client = &self.clients[attempt.client];
-        let lock = match (&attempt.names[..], attempt.mode) {
-            (&[name], Mode::Read) => client.rw_lock(NAMES[name]).read(),
-            (&[name], Mode::Write) => client.rw_lock(NAMES[name]).write(),
-            _ => client.lock_all(NAMES),
+        let member = |&name: &usize| match attempt.modes[name] {
+            Mode::Read => client.rw_lock(NAMES[name]).read(),
+            Mode::Write => client.rw_lock(NAMES[name]).write(),
         };
+        let lock = match (&attempt.names[..], attempt.modes) {
+            ([name], _) => member(name),
+            (_, [Mode::Write, Mode::Write]) => client.lock_all(NAMES),
+            (names, _) => Lock::all(names.iter().rev().map(member)),
+        };
+        let lock = lock.label(if attempt.has_label { "job" } else { "" });
+        let lock = if attempt.is_fair { lock.fair() } else { lock };
         match attempt.has_max_hold {
             true => lock.max_hold(LIMIT * SECOND),
             false => lock,
@@ -226,7 +237,7 @@ impl Program {
             deadline: deadlines.chain(own).min(),
             client: attempt.client,
             names: attempt.names,
-            mode: attempt.mode,
+            modes: attempt.modes,
             state: State::Bare(guard),
         };
         for (name, request) in requests {
@@ -286,7 +297,7 @@ impl Program {
         if let (State::Bare(guard), &[name]) = (&mut live.state, &live.names[..]) {
             self.trace.push(format!("downgrade {id}"));
             guard.downgrade().await.unwrap();
-            live.mode = Mode::Read;
+            live.modes[name] = Mode::Read;
             self.models[name].downgrade(id);
         }
     }
@@ -304,11 +315,14 @@ impl Program {
     }
 
     async fn detach(&mut self, id: GuardId) {
-        let (names, mode) = (self.live[&id].names.clone(), self.live[&id].mode);
+        let (names, modes) = (self.live[&id].names.clone(), self.live[&id].modes);
+        let mode = modes[names[0]];
         if (names.iter()).any(|&name| self.models[name].has_readers_beside_a_writer()) {
             return;
         }
-        let expected = names.iter().all(|&name| self.models[name].can_detach(id));
+        let expected = names
+            .iter()
+            .all(|&name| modes[name] == mode && self.models[name].can_detach(id));
         self.trace.push(format!("detach {id}: {expected}"));
         let handle = self.take(id).1.detach(LIMIT * SECOND).await;
         assert_eq!(handle.is_ok(), expected, "{handle:?}");
@@ -338,7 +352,7 @@ impl Program {
             client: request.client,
             deadline: None,
             names,
-            mode,
+            modes,
             state,
         };
         self.live.insert(id, live);
@@ -349,7 +363,7 @@ impl Program {
         let Live {
             client,
             names,
-            mode,
+            modes,
             deadline,
             state: State::Bare(guard),
         } = self.live.remove(&id).unwrap()
@@ -359,7 +373,7 @@ impl Program {
         let restore = move |state| Live {
             client,
             names,
-            mode,
+            modes,
             deadline,
             state,
         };

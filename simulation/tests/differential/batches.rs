@@ -108,12 +108,38 @@ fn batch_matches_separate_calls_with_transfers_and_resizes() {
     }
 }
 
+fn without_fast_paths() -> String {
+    mutate_script("if pcall(for_each", "if false and pcall(for_each")
+        .replace("if ARGV[1] == 'release' and", "if false and")
+}
+
 #[test]
 fn fast_paths_match_the_general_rules() {
-    let general = mutate_script("if pcall(for_each", "if false and pcall(for_each")
-        .replace("if ARGV[1] == 'release' and", "if false and");
     for seed in seeds(5) {
-        compare(seed, &mut requests(seed), LOCK_SCRIPT, &general);
+        compare(
+            seed,
+            &mut requests(seed),
+            LOCK_SCRIPT,
+            &without_fast_paths(),
+        );
+    }
+}
+
+#[test]
+fn fast_paths_respect_grace_periods_and_pauses() {
+    for seed in seeds(5) {
+        let mut rng = Rng::with_seed(seed);
+        let mut calls = requests(seed);
+        for Call { argv, .. } in &mut calls {
+            for argument in argv.iter_mut() {
+                *argument = argument.replace(':', ":0");
+            }
+            if argv[0] == "enter" && argv[2].split(' ').nth(1) == Some("3") {
+                argv[0] = "resize".to_owned();
+                argv[2] = format!("{} 3 0 ", rng.u8(..4));
+            }
+        }
+        compare(seed, &mut calls, LOCK_SCRIPT, &without_fast_paths());
     }
 }
 

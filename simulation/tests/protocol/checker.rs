@@ -13,6 +13,7 @@ const KEPT_EXPIRY_SLACK: Micros = 2 * SECOND;
 /// The server may discard a token only once its clock, from which the next token derives, is this
 /// far past it.
 const TOKEN_RETENTION: Micros = 45 * SECOND;
+const QUEUE_TTL: Micros = 45 * SECOND;
 
 #[derive(Clone, Debug)]
 pub struct Hold {
@@ -42,12 +43,23 @@ pub struct Snapshot {
     token: Option<i64>,
     queue: Vec<String>,
     holds: BTreeMap<String, Hold>,
+    /// When the first field of each client expires, in ms.
+    first_expiry: BTreeMap<String, i64>,
 }
 
 impl Snapshot {
     fn read(db: &Database) -> Self {
         let mut snapshot = Self::default();
         for (ticket, value) in db.keys.get(LOCK_KEY).iter().flat_map(|hash| &hash.fields) {
+            if let (Some((client, _)), Some((expiry, _))) =
+                (ticket.split_once(':'), value.split_once(' '))
+            {
+                let first = snapshot
+                    .first_expiry
+                    .entry(client.into())
+                    .or_insert(i64::MAX);
+                *first = number(expiry).min(*first);
+            }
             match value.splitn(4, ' ').collect::<Vec<_>>()[..] {
                 [token] => snapshot.token = Some(number(token)),
                 [_, permits, _, owner] if permits != "0" => {
@@ -71,6 +83,23 @@ impl Snapshot {
 
     fn contains(&self, ticket: &String) -> bool {
         self.holds.contains_key(ticket) || self.queue.contains(ticket)
+    }
+
+    /// Returns a fair waiter that a call dropped although none of its client's fields had expired.
+    fn dropped_fair_waiter<'a>(
+        &self,
+        before: &'a Self,
+        caller: &str,
+        now_ms: i64,
+    ) -> Option<&'a String> {
+        before.queue.iter().find(|&ticket| {
+            let (client, number) = ticket.split_once(':').expect("a ticket");
+            let has_expired = before
+                .first_expiry
+                .get(client)
+                .is_some_and(|it| *it <= now_ms);
+            number.starts_with('0') && ticket != caller && !self.contains(ticket) && !has_expired
+        })
     }
 
     /// Checks that a call let no ticket overtake a waiter, and dropped no other ticket's position.
@@ -113,6 +142,7 @@ pub struct Checker {
     limit: i64,
     max_idle: Micros,
     faults_are_benign: bool,
+    queue_expires_at: Micros,
     overlap_allowed_until: Micros,
     kept_holds: BTreeMap<String, KeptHold>,
     highest_stored_token: i64,
@@ -157,6 +187,17 @@ impl Checker {
 
         if !db.all_keys_expire() {
             self.report("a key has no expiry");
+        }
+        if !self.server_lost_data
+            && db.now_us < self.queue_expires_at
+            && let Some(waiter) =
+                self.snapshot
+                    .dropped_fair_waiter(&before, ticket, db.now_us / MILLI)
+        {
+            self.report(format!("{waiter} lost its position without a grace period"));
+        }
+        if reply.starts_with("queued") {
+            self.queue_expires_at = db.now_us + QUEUE_TTL - MILLI;
         }
         if self.faults_are_benign
             && let Err(violation) = self.snapshot.check_fifo(&before, ticket)

@@ -5,6 +5,7 @@
 
 mod checker;
 mod client;
+mod grace;
 mod history;
 mod mutations;
 mod scenario;

@@ -124,3 +124,9 @@ fn script_queue_never_expires() {
     );
     assert_detected(&script, None, Faults::Crashes, LockKind::Fair);
 }
+
+#[test]
+fn script_skips_a_disconnected_fair_waiter() {
+    let script = mutate_script("not is_present and is_fair(waiter.ticket)", "false");
+    assert_detected(&script, None, Faults::Crashes, LockKind::Semaphore);
+}

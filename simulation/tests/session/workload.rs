@@ -1,5 +1,6 @@
 //! A task that uses every kind of lock, and every way to acquire and release one, at random.
 
+use std::iter::repeat;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::time::{Instant, sleep, timeout};
@@ -9,7 +10,7 @@ use crate::engine::LockTable;
 use crate::error::LockError;
 use crate::locks::{Cached, Guard, Lock};
 use crate::owner::Owner;
-use crate::protocol::{Feature, Kind};
+use crate::protocol::{ALL_PERMITS, Feature, Kind};
 use crate::{MILLI, SECOND, one_in, pick, up_to};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -26,11 +27,20 @@ struct Attempt {
     lock: Lock,
     kind: Kind,
     names: &'static [&'static str],
+    /// Of the first name, like `kind`. The others are exclusive.
     share: Share,
     owner: Option<Owner>,
 }
 
 impl Attempt {
+    fn shares(&self) -> impl Iterator<Item = (&'static str, Share)> {
+        let exclusive = Share {
+            permits: ALL_PERMITS,
+            limit: ALL_PERMITS,
+        };
+        (self.names.iter().copied()).zip([self.share].into_iter().chain(repeat(exclusive)))
+    }
+
     /// Returns `None` if the lock was busy, the backend was unavailable or the future was cancelled.
     async fn acquire(&self) -> Option<Guard> {
         let acquire = async {
@@ -98,7 +108,7 @@ impl Worker {
             &NAMES[index..=index]
         };
         let mut kinds = vec![Kind::Exclusive];
-        if names.len() == 1 {
+        if names.len() == 1 || fastrand::bool() {
             kinds.extend([Kind::Exclusive, Kind::Fair, Kind::Read, Kind::Write]);
             if self
                 .client
@@ -114,11 +124,20 @@ impl Worker {
             Kind::Semaphore { limit } => fastrand::u32(1..=limit),
             _ => 1,
         };
-        let entries: Vec<_> = names
-            .iter()
-            .map(|&name| self.client.entry(name.to_owned()))
-            .collect();
-        let mut lock = Lock::new(kind, entries).weight(weight);
+        let lock_on = |kind, names: &[&str]| {
+            let entries = names.iter().map(|&name| self.client.entry(name.to_owned()));
+            Lock::new(kind, entries.collect::<Vec<_>>())
+        };
+        let mut lock = match kind {
+            Kind::Exclusive => lock_on(kind, names),
+            _ => Lock::all([
+                lock_on(Kind::Exclusive, &names[1..]),
+                lock_on(kind, &names[..1]).weight(weight),
+            ]),
+        };
+        if one_in(4) {
+            lock = lock.fair().label(pick(&["", "a job"]));
+        }
         if self
             .client
             .session
@@ -145,8 +164,8 @@ impl Worker {
 
     async fn critical_section(&self, attempt: &Attempt, guard: Guard) -> Guard {
         let guard = Arc::new(guard);
-        for name in attempt.names {
-            self.checker().begin_section(name, attempt.share, &guard);
+        for (name, share) in attempt.shares() {
+            self.checker().begin_section(name, share, &guard);
         }
         let duration = up_to(pick(&[1, 20, 400, 8000]) * MILLI);
         if let Some(owner) = &attempt.owner
@@ -156,20 +175,20 @@ impl Worker {
             drop(timeout(duration, owner.scope(attempt.lock.try_lock_for(duration))).await);
         }
         sleep(duration).await;
-        for name in attempt.names {
-            self.checker().end_section(name, attempt.share, &guard);
+        for (name, share) in attempt.shares() {
+            self.checker().end_section(name, share, &guard);
         }
         Arc::into_inner(guard).expect("the checker has dropped its references")
     }
 
     async fn continue_section(&self, attempt: &Attempt, guard: Guard) -> Guard {
         let guard = Arc::new(guard);
-        for name in attempt.names {
-            self.checker().continue_section(name, attempt.share, &guard);
+        for (name, share) in attempt.shares() {
+            self.checker().continue_section(name, share, &guard);
         }
         sleep(up_to(400 * MILLI)).await;
-        for name in attempt.names {
-            self.checker().end_section(name, attempt.share, &guard);
+        for (name, share) in attempt.shares() {
+            self.checker().end_section(name, share, &guard);
         }
         Arc::into_inner(guard).expect("the checker has dropped its references")
     }
@@ -190,7 +209,11 @@ impl Worker {
             attempt.share.permits -= 1;
         } else if attempt.kind.is_semaphore() {
             // Never above the declared size, which the checker enforces.
-            attempt.lock.resize(pick(&[2, 3])).await.ok()?;
+            if one_in(3) {
+                let _ = attempt.lock.resize(0).await;
+                sleep(up_to(3 * SECOND)).await;
+            }
+            while let Err(LockError::Unavailable(_)) = attempt.lock.resize(pick(&[2, 3])).await {}
         } else {
             let handle = guard.detach(up_to(3 * SECOND)).await.ok()?;
             let (first, second) =
@@ -208,8 +231,8 @@ impl Worker {
                 let duration = up_to(3 * SECOND);
                 let until = Instant::now() + duration;
                 if guard.keep_for(duration).await.is_ok() {
-                    for name in attempt.names {
-                        self.checker().record_kept_hold(name, attempt.share, until);
+                    for (name, share) in attempt.shares() {
+                        self.checker().record_kept_hold(name, share, until);
                     }
                 }
             }

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::link::Link;
 use crate::protocol::{
-    ALL_PERMITS, Event, Grant, LockInfo, Operation, PAUSE_TICKET, Reply, Request, TOKENS_PER_GRANT, TicketInfo,
-    TokenHint,
+    ALL_PERMITS, Event, Grant, LockInfo, Operation, PAUSE_TICKET, Reply, Request, TOKENS_PER_GRANT,
+    TicketInfo, TokenHint,
 };
 
 #[derive(Default)]
@@ -71,7 +71,9 @@ impl LockState {
             Operation::Revoke => self.revoke(caller.ticket()),
             Operation::Transfer => self.transfer(caller),
             Operation::Resize => self.resize(&caller.request),
-            Operation::ReadSize if self.paused_limit() == Some(caller.request.limit) => Reply::Size(0),
+            Operation::ReadSize if self.paused_limit() == Some(caller.request.limit) => {
+                Reply::Size(0)
+            }
             Operation::ReadSize => Reply::Size(self.size(caller.request.limit)),
         }
     }
@@ -456,7 +458,8 @@ impl LockState {
             left: Some(hold.expires_at - now),
             ..hold.entry.snapshot()
         };
-        let live_holds = (self.holds.iter()).filter(|it| it.is_live() && it.entry.ticket() != PAUSE_TICKET);
+        let live_holds =
+            (self.holds.iter()).filter(|it| it.is_live() && it.entry.ticket() != PAUSE_TICKET);
         let limit = self
             .limit()
             .or(self.queue.front().map(|head| head.request.limit));

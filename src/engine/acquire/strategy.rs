@@ -75,8 +75,11 @@ impl<'a> Acquire<'a> {
         let owner =
             Owner::current().filter(|_| !options.kind.is_semaphore() && !options.is_dedicated);
         // A deadline, a queue position and a label each belong to one ticket.
-        let needs_own_ticket =
-            options.is_dedicated || options.max_hold.is_some() || options.on_wait.is_some() || options.tags.is_fair || options.tags.label.is_some();
+        let needs_own_ticket = options.is_dedicated
+            || options.max_hold.is_some()
+            || options.on_wait.is_some()
+            || options.tags.is_fair
+            || options.tags.label.is_some();
         let strategy = match options.kind {
             _ if needs_own_ticket => Strategy::Dedicated,
             Kind::Exclusive | Kind::Write if owner.is_some() => Strategy::OwnerInLocalQueue,

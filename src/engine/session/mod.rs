@@ -30,7 +30,9 @@ use self::revoker::Revoker;
 use self::standby::Standby;
 use self::ticket::Ticket;
 use crate::error::LockError;
-use crate::protocol::{Backend, BackendError, Capabilities, Kind, Reply, Request, Result, TicketTags};
+use crate::protocol::{
+    Backend, BackendError, Capabilities, Kind, Reply, Request, Result, TicketTags,
+};
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
 use crate::telemetry::FailureLog;

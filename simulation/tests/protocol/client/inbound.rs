@@ -55,6 +55,10 @@ impl Client {
 
     pub fn handle_message(&mut self, now: Micros, message: &str) {
         let fields: Vec<_> = message.split(' ').collect();
+        if fields[1].ends_with(".grace") {
+            // The period has ended, and with it the client's queue entries.
+            return self.resync(now);
+        }
         let id = ticket_id(fields[1]);
         let Some(ticket) = self.tickets.get_mut(&id) else {
             if fields[0] != "gone" && !self.has_bug(ClientBug::IgnoresUnknownTickets) {

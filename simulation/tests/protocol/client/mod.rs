@@ -90,7 +90,7 @@ impl Client {
         self.tickets
             .iter()
             .filter(move |(_, ticket)| ticket.is_in_use() && ticket.is_valid(now))
-            .map(|(id, ticket)| (format!("{}:{id}", self.name), &ticket.request))
+            .map(|(id, ticket)| (ticket.request.ticket(&self.name, *id), &ticket.request))
     }
 
     /// Starts acquiring the lock for a task, joining an existing ticket if possible.
@@ -226,7 +226,7 @@ impl Client {
         let owner = request.owner.unwrap_or_default();
         self.outbox.push(Call {
             operation,
-            ticket: format!("{}:{id}", self.name),
+            ticket: request.ticket(&self.name, id),
             request: format!(
                 "{} {} {} {owner}",
                 request.permits,

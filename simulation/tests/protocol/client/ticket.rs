@@ -20,9 +20,14 @@ pub struct Request {
     pub waits: bool,
     /// Whether local tasks may use one ticket, for local handoff or shared reads.
     pub shares_ticket: bool,
+    pub is_fair: bool,
 }
 
 impl Request {
+    pub fn ticket(&self, client: &str, id: TicketId) -> String {
+        format!("{client}:{}{id}", if self.is_fair { "0" } else { "" })
+    }
+
     pub fn is_exclusive(&self) -> bool {
         self.permits == self.limit
     }

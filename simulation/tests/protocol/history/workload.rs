@@ -93,6 +93,10 @@ impl History<'_> {
                 .or_else(|| has_owner.then(|| OWNERS[self.rng.usize(..OWNERS.len())])),
             waits: !self.chance(15),
             shares_ticket: matches!(self.kind, LockKind::Exclusive | LockKind::ReadWrite),
+            is_fair: match self.kind {
+                LockKind::Semaphore => !self.tasks.len().is_multiple_of(3),
+                kind => kind == LockKind::Fair,
+            },
         }
     }
 

@@ -114,7 +114,10 @@ async fn forward_events(
                 backlog.flush();
                 event
             }
-            Event::Recheck { .. } | Event::Stalled { .. } | Event::Contended { .. } | Event::Disconnected => event,
+            Event::Recheck { .. }
+            | Event::Stalled { .. }
+            | Event::Contended { .. }
+            | Event::Disconnected => event,
         };
         let _ = quorum_events.send(event);
     }

@@ -62,8 +62,7 @@ impl LockArgs {
     pub async fn acquire(&self, client: &Client, ancestors: &Ancestors) -> Result<HeldLocks> {
         if self.names.len() > 1 && (self.read || self.write || self.permits.is_some()) {
             let names = self.quoted_names();
-            let message =
-                format!("--read, --write and --permits require one name, got {names}");
+            let message = format!("--read, --write and --permits require one name, got {names}");
             return Err(CliError::new(exit::ERROR, message));
         }
         let mut groups = ancestors.group(client, &self.names).await?;

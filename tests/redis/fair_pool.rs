@@ -1,0 +1,184 @@
+//! A fair pool under faults, in several processes.
+//!
+//! Holders of different permits start at the same time, so the order of the grants is known only to
+//! the server. The test reads it from `MONITOR`.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use futures_util::future::join_all;
+use lockwright::Client;
+use tokio::time::sleep;
+
+use crate::clients::wait_for_waiters;
+use crate::harness::{command, connect};
+use crate::support::progress::count_reaches;
+use crate::support::proxy::Proxy;
+use crate::support::server::Server;
+use crate::support::time::eventually;
+use crate::support::worker::{self, Worker};
+use crate::{MILLI, Result};
+
+const TEST: &str = "fair_pool::jobs_are_granted_in_queue_order";
+const PERMITS: u32 = 4;
+const RUNNERS: usize = 8;
+const JOBS_PER_RUNNER: usize = 250;
+/// The jobs of each runner that are queued before the first one starts.
+const BACKLOG: usize = 150;
+const KILLED: &str = "runner7";
+
+/// Starts a job for each command.
+async fn run_jobs(url: String) -> Result {
+    let pool = Client::connect(url)
+        .await?
+        .semaphore("pool", PERMITS)
+        .fair();
+    let mut commands = worker::commands();
+    worker::report("ready");
+    while let Some(job) = commands.recv().await {
+        let run = pool.clone().label(job).with(|_| sleep(2 * MILLI));
+        tokio::spawn(async { worker::report(&format!("finished {:?}", run.await)) });
+    }
+    Ok(())
+}
+
+/// What the lock script has done.
+#[derive(Default)]
+struct Journal {
+    queued: Vec<String>,
+    granted: Vec<String>,
+    holders: BTreeSet<String>,
+    most_holders: usize,
+    /// The clients that the queue has waited for.
+    awaited: BTreeSet<String>,
+    is_complete: bool,
+}
+
+impl Journal {
+    fn follow(server: &Server) -> Result<Arc<Mutex<Self>>> {
+        let mut socket = TcpStream::connect(("127.0.0.1", server.port()))?;
+        socket.write_all(b"MONITOR\r\n")?;
+        let mut lines = BufReader::new(socket).lines();
+        assert_eq!(lines.next().transpose()?.as_deref(), Some("+OK"));
+        let journal = Arc::<Mutex<Self>>::default();
+        let shared = journal.clone();
+        thread::spawn(move || {
+            for line in lines.map_while(std::result::Result::ok) {
+                shared.lock().unwrap().record(&line);
+            }
+        });
+        Ok(journal)
+    }
+
+    fn record(&mut self, line: &str) {
+        match line.split('"').skip(1).step_by(2).collect::<Vec<_>>()[..] {
+            ["RPUSH", _, entry] => self.queued.extend(entry.split(' ').next().map(Into::into)),
+            ["HSET", _, "token", _, field, _] if field.ends_with(".grace") => {
+                self.awaited.insert(field.into());
+            }
+            ["HSET", _, "token", _, ticket, hold] if hold.contains(" 1/4 ") => {
+                // A renewal writes the hold again.
+                if !self.granted.iter().rev().any(|known| known == ticket) {
+                    self.granted.push(ticket.into());
+                    if !self.queued.iter().any(|known| known == ticket) {
+                        self.queued.push(ticket.into());
+                    }
+                }
+                self.holders.insert(ticket.into());
+                self.most_holders = self.most_holders.max(self.holders.len());
+            }
+            ["HDEL", _, ticket, ..] => drop(self.holders.remove(ticket)),
+            ["ECHO", "done"] => self.is_complete = true,
+            _ => {}
+        }
+    }
+}
+
+fn of_survivors(tickets: &[String]) -> Vec<&String> {
+    tickets
+        .iter()
+        .filter(|it| !it.starts_with(KILLED))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn jobs_are_granted_in_queue_order() -> Result {
+    if let Some(url) = worker::config() {
+        return run_jobs(url).await;
+    }
+    let server = Server::start();
+    let (admin, journal) = (connect(server.url()).await, Journal::follow(&server)?);
+    let proxies = [(); RUNNERS].map(|()| Proxy::to(server.port()));
+    let mut runners: Vec<_> = (proxies.iter().enumerate())
+        .map(|(n, proxy)| Worker::start(TEST, &format!("{}?name=runner{n}&lease=15s", proxy.url())))
+        .collect();
+    join_all(runners.iter_mut().map(|runner| runner.wait_for("ready"))).await;
+    let submit = async |runners: &mut [Worker], jobs: std::ops::Range<usize>| {
+        for job in jobs {
+            runners
+                .iter_mut()
+                .for_each(|it| it.send(&format!("job {job}")));
+            sleep(MILLI).await;
+        }
+    };
+    let grants_reach = async |count| {
+        count_reaches("grants", count, async || {
+            journal.lock().unwrap().granted.len()
+        })
+        .await;
+    };
+    let interrupt = async |proxies: &[Proxy]| {
+        for proxy in proxies {
+            proxy.refuse(true);
+            proxy.disconnect();
+        }
+        sleep(300 * MILLI).await;
+        proxies.iter().for_each(|proxy| proxy.refuse(false));
+    };
+
+    let pool = admin.semaphore("pool", PERMITS);
+    pool.resize(0).await?;
+    submit(&mut runners, 0..BACKLOG).await;
+    wait_for_waiters(&admin, "pool", RUNNERS * BACKLOG).await;
+    tokio::join!(interrupt(&proxies[..4]), async {
+        sleep(100 * MILLI).await;
+        pool.resize(PERMITS).await.unwrap();
+    });
+    grants_reach(200).await;
+    let more = submit(&mut runners, BACKLOG..JOBS_PER_RUNNER);
+    tokio::join!(interrupt(&proxies[3..6]), more);
+    grants_reach(700).await;
+    runners.pop().expect("a runner").kill();
+    for (grants, affected) in [(1000, &proxies[..]), (1300, &proxies[6..7])] {
+        grants_reach(grants).await;
+        interrupt(affected).await;
+    }
+    for runner in &mut runners {
+        for _ in 0..JOBS_PER_RUNNER {
+            assert_eq!(runner.wait_for("finished").await, "Ok(())");
+        }
+    }
+
+    command(&server, "ECHO done");
+    eventually("the journal", || journal.lock().unwrap().is_complete).await;
+    let journal = journal.lock().unwrap();
+    let (queued, granted) = (
+        of_survivors(&journal.queued),
+        of_survivors(&journal.granted),
+    );
+    assert_eq!(
+        queued.len(),
+        (RUNNERS - 1) * JOBS_PER_RUNNER,
+        "a job queued twice"
+    );
+    assert_eq!(granted.len(), queued.len());
+    let first_difference = queued.iter().zip(&granted).find(|(due, got)| due != got);
+    assert_eq!(first_difference, None);
+    assert_eq!(journal.most_holders, PERMITS as usize);
+    assert!(journal.awaited.len() > 1, "no disconnect stalled the queue");
+    Ok(())
+}
