@@ -125,6 +125,8 @@ mod manual {
     struct Caching;
     #[doc = include_str!("../docs/configuration.md")]
     struct Configuration;
+    #[doc = include_str!("../docs/coordination.md")]
+    struct Coordination;
     #[doc = include_str!("../docs/job-runners.md")]
     struct JobRunners;
     #[doc = include_str!("../docs/recipes.md")]
