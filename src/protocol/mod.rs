@@ -19,8 +19,8 @@ mod error;
 mod inspect;
 mod reply;
 mod request;
-pub mod volume;
 mod ticket_id;
+pub mod volume;
 
 use std::time::Duration;
 

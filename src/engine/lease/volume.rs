@@ -117,7 +117,14 @@ impl Volume {
 }
 
 async fn acquire(session: Arc<Session>, name: Arc<str>, lease: Duration) -> Option<Arc<Hold>> {
-    let ticket = session.register(name, Kind::Exclusive, 1, None, lease, &TicketTags::default());
+    let ticket = session.register(
+        name,
+        Kind::Exclusive,
+        1,
+        None,
+        lease,
+        &TicketTags::default(),
+    );
     ticket.set_cache_role(CacheRole::Volume);
     Hold::new(session, ticket).attempt().await.map(Arc::new)
 }

@@ -197,7 +197,9 @@ async fn covered_holds(session: &Session, lock: &str) -> Result<Vec<Hold>> {
 /// Only a grant proves that a lock is free: a listing can omit one whose cluster slot is migrating.
 async fn has_ended(session: &Arc<Session>, volume: &str) -> bool {
     let lease = session.config.lease;
-    let probe = session.register_with(&TicketTags::default(), |id| Request::new(volume.into(), id, Kind::Read, 1, lease));
+    let probe = session.register_with(&TicketTags::default(), |id| {
+        Request::new(volume.into(), id, Kind::Read, 1, lease)
+    });
     let reply = match session.send(session.backend.call(Operation::TryAcquire, &probe.request)) {
         Ok(reply) => reply.await.ok(),
         Err(_) => None,
