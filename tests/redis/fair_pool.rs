@@ -13,7 +13,6 @@ use futures_util::future::join_all;
 use lockwright::Client;
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::{command, connect};
 use crate::support::progress::count_reaches;
 use crate::support::proxy::Proxy;
@@ -50,6 +49,8 @@ async fn run_jobs(url: String) -> Result {
 struct Journal {
     queued: Vec<String>,
     granted: Vec<String>,
+    ever_queued: BTreeSet<String>,
+    ever_granted: BTreeSet<String>,
     holders: BTreeSet<String>,
     most_holders: usize,
     /// The clients that the queue has waited for.
@@ -74,16 +75,22 @@ impl Journal {
     }
 
     fn record(&mut self, line: &str) {
-        match line.split('"').skip(1).step_by(2).collect::<Vec<_>>()[..] {
-            ["RPUSH", _, entry] => self.queued.extend(entry.split(' ').next().map(Into::into)),
+        // The arguments of a script call are many, and of no interest.
+        let words = line.split('"').skip(1).step_by(2).take(7);
+        match words.collect::<Vec<_>>()[..] {
+            ["RPUSH", _, entry] => {
+                let ticket = entry.split(' ').next().unwrap_or_default();
+                self.queued.push(ticket.into());
+                self.ever_queued.insert(ticket.into());
+            }
             ["HSET", _, "token", _, field, _] if field.ends_with(".grace") => {
                 self.awaited.insert(field.into());
             }
             ["HSET", _, "token", _, ticket, hold] if hold.contains(" 1/4 ") => {
                 // A renewal writes the hold again.
-                if !self.granted.iter().rev().any(|known| known == ticket) {
+                if self.ever_granted.insert(ticket.into()) {
                     self.granted.push(ticket.into());
-                    if !self.queued.iter().any(|known| known == ticket) {
+                    if !self.ever_queued.contains(ticket) {
                         self.queued.push(ticket.into());
                     }
                 }
@@ -143,7 +150,8 @@ async fn jobs_are_granted_in_queue_order() -> Result {
     let pool = admin.semaphore("pool", PERMITS);
     pool.resize(0).await?;
     submit(&mut runners, 0..BACKLOG).await;
-    wait_for_waiters(&admin, "pool", RUNNERS * BACKLOG).await;
+    let queued = async || journal.lock().unwrap().queued.len();
+    count_reaches("the backlog", RUNNERS * BACKLOG, queued).await;
     tokio::join!(interrupt(&proxies[..4]), async {
         sleep(100 * MILLI).await;
         pool.resize(PERMITS).await.unwrap();
