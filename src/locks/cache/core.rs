@@ -74,6 +74,10 @@ struct Miss<'a, T> {
 }
 
 /// How a miss ends, unless a lock error ends it.
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is matched at once, and never stored"
+)]
 enum Next<T, E> {
     Value(Arc<T>),
     Failed(E),
