@@ -131,8 +131,10 @@ fn single_permit(ticket: &str) -> Request {
 /// Odd-numbered locks are semaphores, and the others are read/write locks.
 fn random_request(lock: usize, client: usize, sequence: usize) -> Request {
     let is_semaphore = lock % 2 == 1;
+    // Two of three tickets are fair.
+    let mark = if sequence.is_multiple_of(3) { "" } else { "0" };
     // To keep a shared read, the engine re-enters it with the shared ticket as the owner.
-    let other_ticket = (!is_semaphore && client != 0).then(|| format!("0:{sequence}"));
+    let other_ticket = (!is_semaphore && client != 0).then(|| format!("0:{mark}{sequence}"));
     let owner = pick(&[None, other_ticket.as_deref(), Some("ann"), Some("bob 2")]);
     let limit = match owner {
         _ if !is_semaphore => ALL_PERMITS,
@@ -142,7 +144,7 @@ fn random_request(lock: usize, client: usize, sequence: usize) -> Request {
     };
     let mut request = Request::new(
         format!("{{lock {lock}}}").into(),
-        format!("{client}:{sequence}").into(),
+        format!("{client}:{mark}{sequence}").into(),
         Kind::Semaphore { limit },
         pick(&[1, 2, limit, limit]),
         Duration::from_millis(pick(&[300, 3_000, 30_000, 300_000])),
@@ -347,6 +349,11 @@ fn encode_event(event: Event, current_lock: &str) -> String {
             grant.lease.as_millis(),
             u8::from(grant.is_contended)
         ),
+        Event::Stalled {
+            lock,
+            ticket,
+            remaining,
+        } => format!("stalled {ticket} {} {lock}", remaining.as_millis()),
         Event::Contended { lock, ticket } => format!("wanted {ticket} {lock}"),
         Event::Revoked { ticket } => format!("gone {ticket} {current_lock}"),
         other => panic!("the memory backend sent {other:?}"),

@@ -3,7 +3,7 @@
 //! It must behave exactly like the Redis lock script, which `differential.rs` checks with random
 //! operations. Leases follow tokio's clock, so tests can pause and advance time.
 //!
-//! Start with `state.rs`, which has the locking rules.
+//! Start with `state`, which has the locking rules.
 
 #[cfg(all(test, feature = "driver"))]
 mod differential;

@@ -3,6 +3,8 @@
 //! Nothing runs in the background. As in the Lua script, expired holds are removed and waiters are
 //! promoted by the next operation on the lock.
 
+mod grace;
+
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -25,6 +27,10 @@ pub struct LockState {
     /// Whether there was a heartbeat before the current operation promoted any waiters.
     had_heartbeat: bool,
     queue: VecDeque<Entry>,
+    /// One for each disconnected client whose fair waiters still have their positions.
+    grace_periods: Vec<Hold>,
+    /// When the head's grace period ends, if it stopped the latest handoff.
+    stalled_until: Option<Instant>,
     resized: Option<Resized>,
 }
 
@@ -79,7 +85,7 @@ impl LockState {
     }
 
     fn try_acquire(&mut self, caller: &Entry) -> Reply {
-        self.settle();
+        self.settle_for(Some(caller));
         let is_retry = self
             .holders()
             .any(|holder| holder.ticket() == caller.ticket());
@@ -109,7 +115,7 @@ impl LockState {
     }
 
     fn reenter(&mut self, caller: &Entry) -> Reply {
-        self.settle();
+        self.settle_for(Some(caller));
         if self.is_held_by(caller.owner()) {
             self.try_acquire(caller)
         } else {
@@ -118,6 +124,9 @@ impl LockState {
     }
 
     fn enqueue(&mut self, caller: &Entry) -> Reply {
+        if let Some(until) = self.stalled_until {
+            caller.notify_stalled(until);
+        }
         let position = self
             .queue
             .iter()
@@ -205,7 +214,7 @@ impl LockState {
         moved.request.permits = caller.request.permits.min(source.request.permits);
         self.remove_hold(source.ticket());
         self.insert_hold(moved);
-        self.promote_waiters();
+        self.promote_waiters(None);
         self.renew(caller)
     }
 
@@ -269,7 +278,7 @@ impl LockState {
             lease: CENTURY,
             ..request.clone()
         };
-        self.insert_hold(Entry::new(request, unbounded_channel().0));
+        self.insert_hold(Entry::new(request, Link::new().0));
     }
 
     fn paused_limit(&self) -> Option<u32> {
@@ -279,31 +288,51 @@ impl LockState {
 
     /// Catches up with the time that has passed since the previous operation.
     fn settle(&mut self) {
+        self.settle_for(None);
+    }
+
+    /// `caller` is acquiring the lock, which shows that its client is alive.
+    fn settle_for(&mut self, caller: Option<&Entry>) {
+        let alive = caller.map(Entry::client);
         self.expire_holds();
+        self.grace_periods
+            .retain(|it| Some(it.entry.client()) != alive);
         self.had_heartbeat = self.holds.iter().any(Hold::is_heartbeat);
-        self.promote_waiters();
+        self.promote_waiters(alive);
     }
 
     /// Removes expired holds. Their clients are presumed dead, so their waiters are removed too. A
     /// client that was only slow receives the event and queues again.
     fn expire_holds(&mut self) {
         let now = Instant::now();
-        for Hold { entry, .. } in self.holds.extract_if(.., |hold| hold.expires_at <= now) {
+        let is_expired = |hold: &mut Hold| hold.expires_at <= now;
+        let periods = self.grace_periods.extract_if(.., is_expired);
+        for Hold { entry, .. } in self.holds.extract_if(.., is_expired).chain(periods) {
             self.queue
                 .retain(|waiter| waiter.client() != entry.client());
             entry.notify_revoked();
         }
     }
 
-    /// Hands the lock off in FIFO order while the head fits, skipping disconnected waiters. Even a
-    /// fair one gets no grace period, because a client of this backend never reconnects.
-    fn promote_waiters(&mut self) {
+    /// Hands the lock off in FIFO order while the head fits. Skips disconnected waiters, but stalls
+    /// at a fair one, unless its client is the one that is `alive`.
+    fn promote_waiters(&mut self, alive: Option<&str>) {
         let mut granted = Vec::new();
         let mut is_contended = false;
-        while self.queue.front().is_some_and(|head| self.admits(head))
-            && let Some(mut head) = self.queue.pop_front()
-        {
-            if head.events.is_closed() {
+        let initial_length = self.queue.len();
+        self.stalled_until = None;
+        while let Some(mut head) = self.queue.front().filter(|it| self.admits(it)).cloned() {
+            let is_absent =
+                head.events.is_closed() && !(head.is_fair() && alive == Some(head.client()));
+            if is_absent && head.is_fair() {
+                if self.queue.len() < initial_length || self.grace_of(&head).is_none() {
+                    self.stall();
+                }
+                self.stalled_until = self.grace_of(&head);
+                break;
+            }
+            self.queue.pop_front();
+            if is_absent {
                 continue;
             }
             head.request.lease = head.request.waiter_timeout.min(head.request.lease);
