@@ -5,7 +5,6 @@ use simulation::database::Message;
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, mutate_script, seeds};
 
-use crate::script_versions::v1_with_current_rules;
 use crate::workload::{self, Call, canonical};
 
 /// Returns calls that can be batched, alternating at random between two locks at a time.
@@ -58,7 +57,6 @@ fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_scri
         for request in requests {
             request.now_us = batch.now_us;
             replies.extend(request.run(&mut reference, reference_script));
-            workload::share_contended_flag(&mut reference.db.published);
             messages.append(&mut reference.db.published);
         }
         assert_eq!(
@@ -78,15 +76,16 @@ fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_scri
     }
 }
 
+/// Returns the lock script without its shortcuts.
+fn general_rules() -> String {
+    mutate_script("if pcall(for_each", "if false and pcall(for_each")
+        .replace("if ARGV[1] == 'release' and", "if false and")
+}
+
 #[test]
-fn batch_matches_separate_calls_of_version_1() {
-    for seed in seeds(20) {
-        compare(
-            seed,
-            &mut requests(seed),
-            LOCK_SCRIPT,
-            &v1_with_current_rules(),
-        );
+fn batch_matches_separate_calls_of_the_general_rules() {
+    for seed in seeds(10) {
+        compare(seed, &mut requests(seed), LOCK_SCRIPT, &general_rules());
     }
 }
 
@@ -108,23 +107,6 @@ fn batch_matches_separate_calls_with_transfers_and_resizes() {
     }
 }
 
-fn without_fast_paths() -> String {
-    mutate_script("if pcall(for_each", "if false and pcall(for_each")
-        .replace("if ARGV[1] == 'release' and", "if false and")
-}
-
-#[test]
-fn fast_paths_match_the_general_rules() {
-    for seed in seeds(5) {
-        compare(
-            seed,
-            &mut requests(seed),
-            LOCK_SCRIPT,
-            &without_fast_paths(),
-        );
-    }
-}
-
 #[test]
 fn fast_paths_respect_grace_periods_and_pauses() {
     for seed in seeds(5) {
@@ -139,7 +121,23 @@ fn fast_paths_respect_grace_periods_and_pauses() {
                 argv[2] = format!("{} 3 0 ", rng.u8(..4));
             }
         }
-        compare(seed, &mut calls, LOCK_SCRIPT, &without_fast_paths());
+        compare(seed, &mut calls, LOCK_SCRIPT, &general_rules());
+    }
+}
+
+#[test]
+fn shortcuts_match_the_general_rules_in_lone_calls() {
+    let general = general_rules();
+    for seed in seeds(5) {
+        println!("LOCKWRIGHT_SEED={seed}");
+        let (mut server, mut reference) = (Server::default(), Server::default());
+        for call in workload::generate(seed) {
+            let reply = call.run(&mut server, LOCK_SCRIPT);
+            assert_eq!(reply, call.run(&mut reference, &general), "{call:?}");
+            let messages = canonical(&server.db.published);
+            assert_eq!(messages, canonical(&reference.db.published), "{call:?}");
+            assert_eq!(server.db.keys, reference.db.keys, "{call:?}");
+        }
     }
 }
 
@@ -147,14 +145,14 @@ fn fast_paths_respect_grace_periods_and_pauses() {
 #[should_panic(expected = "differ")]
 fn detects_a_fast_path_that_overtakes_a_deferred_request() {
     let script = mutate_script("if not batch.deferred[key] then", "if true then");
-    compare(0, &mut requests(0), &script, &v1_with_current_rules());
+    compare(0, &mut requests(0), &script, &general_rules());
 }
 
 #[test]
 #[should_panic(expected = "differ")]
 fn detects_state_that_is_stale_after_a_renewal() {
     let script = mutate_script("lock.state, lock.hash = nil, nil -- a later", "--");
-    compare(0, &mut requests(0), &script, &v1_with_current_rules());
+    compare(0, &mut requests(0), &script, &general_rules());
 }
 
 #[test]
@@ -189,6 +187,6 @@ fn batch_scans_the_holders_and_the_queue_once() {
 fn detects_a_fast_handoff_that_hides_contention() {
     let script = mutate_script("local flag = waiters[2]", "local flag = false");
     for seed in 0..5 {
-        compare(seed, &mut requests(seed), &script, &v1_with_current_rules());
+        compare(seed, &mut requests(seed), &script, &general_rules());
     }
 }

@@ -1,9 +1,10 @@
-//! The summary of readers must save the scan of the hash.
+//! The summary of readers must save the scan of the hash, and change nothing else.
 
+use fastrand::Rng;
 use simulation::server::Server;
-use simulation::{ALL_PERMITS, LOCK_SCRIPT, START_TIME_US, mutate_script};
+use simulation::{ALL_PERMITS, LOCK_SCRIPT, START_TIME_US, mutate_script, seeds};
 
-use crate::workload::Call;
+use crate::workload::{Call, canonical};
 
 /// Returns the lock script without summaries.
 fn always_scanning() -> String {
@@ -81,4 +82,68 @@ fn summary_enforces_the_limit_on_holders() {
     assert_eq!(reply("acquire", 20), "full 20");
     assert_eq!(reply("release", 0), "done");
     assert!(reply("acquire", 20).starts_with("granted"));
+}
+
+/// Runs random calls, most of them reads, on `script` and on the script without summaries.
+fn compare_with_scanning(seed: u64, script: &str) {
+    const RECENT_TICKETS: usize = 40;
+    const OPERATIONS: [&str; 6] = ["acquire", "try", "renew", "release", "release", "end"];
+    println!("LOCKWRIGHT_SEED={seed}");
+    let (mut rng, scanning) = (Rng::with_seed(seed), always_scanning());
+    let (mut server, mut reference) = (Server::default(), Server::default());
+    let (mut now_us, mut newest, mut summarized_calls) = (START_TIME_US, 0, 0);
+    for _ in 0..3000 {
+        now_us += [1000, 200_000, 4_000_000]
+            [usize::from(rng.u8(..3) == 0) + usize::from(rng.u8(..20) == 0)];
+        let is_new = rng.u8(..3) == 0;
+        newest += usize::from(is_new);
+        let (operation, number) = match is_new {
+            true => ("acquire", newest),
+            false => (
+                OPERATIONS[rng.usize(..OPERATIONS.len())],
+                newest.saturating_sub(rng.usize(..RECENT_TICKETS)),
+            ),
+        };
+        let permits = if number % 70 == 69 { ALL_PERMITS } else { 1 };
+        let call = Call {
+            now_us,
+            ..call(operation, number, permits)
+        };
+        let reply = call.run(&mut server, script);
+        assert_eq!(
+            reply,
+            call.run(&mut reference, &scanning),
+            "the replies differ: {call:?}"
+        );
+        let messages = [&server, &reference].map(|it| canonical(&it.db.published));
+        assert_eq!(messages[0], messages[1], "the messages differ: {call:?}");
+        let mut keys = server.db.keys.clone();
+        for entry in keys.values_mut() {
+            summarized_calls += entry
+                .fields
+                .extract_if(.., |(field, _)| field == "readers:0")
+                .count();
+        }
+        assert_eq!(keys, reference.db.keys, "the keys differ: {call:?}");
+    }
+    assert!(
+        summarized_calls > 1000,
+        "only {summarized_calls} calls left a summary"
+    );
+}
+
+#[test]
+fn summary_changes_no_reply_message_or_hold() {
+    for seed in seeds(5) {
+        compare_with_scanning(seed, LOCK_SCRIPT);
+    }
+}
+
+#[test]
+#[should_panic(expected = "differ")]
+fn detects_a_summary_that_outlives_a_lease() {
+    let script = mutate_script(" and first_expiry > lock.now_ms", "");
+    for seed in 0..5 {
+        compare_with_scanning(seed, &script);
+    }
 }

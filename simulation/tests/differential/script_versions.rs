@@ -1,16 +1,49 @@
-//! Versions 1 and 3 of the lock script must be interchangeable, because old and new clients share
-//! locks during an upgrade.
+//! The released versions of the lock script must be interchangeable with the current one, because
+//! old and new clients share locks during an upgrade. `scripts/compat` runs these tests.
+
+use std::fs;
 
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
 use crate::workload::{self, Coverage, canonical};
 
-const LOCK_SCRIPT_V1: &str = include_str!("../../../lua/lock.v1.lua");
+/// Reads a file that `scripts/extract-release` has taken from the git history.
+fn released_file(path: &str) -> String {
+    let path = format!("{}/../target/releases/{path}", env!("CARGO_MANIFEST_DIR"));
+    fs::read_to_string(&path)
+        .unwrap_or_else(|error| panic!("{path}: {error} (run scripts/extract-release)"))
+}
+
+fn v1() -> String {
+    released_file("a99aae2/lua/lock.v1.lua")
+}
+
+/// Joins the parts in the order in which the release includes them.
+fn v2() -> String {
+    let source = released_file("e20b9cf/src/backend/redis/lock_script.rs");
+    let parts = source
+        .split('"')
+        .filter_map(|it| it.strip_prefix("../../../"));
+    parts
+        .map(|part| released_file(&format!("e20b9cf/{part}")))
+        .collect()
+}
 
 /// Returns version 1 with the two rules that later versions have added.
-pub fn v1_with_current_rules() -> String {
-    with_exclusive_reentry(&with_early_liveness_lease(LOCK_SCRIPT_V1))
+fn v1_with_current_rules() -> String {
+    with_exclusive_reentry(&with_early_liveness_lease(&v1()))
+}
+
+/// Returns version 2 with the one rule that version 3 has added: see [`with_exclusive_reentry`].
+fn v2_with_current_rules() -> String {
+    const RULE: &str = "
+        for _, hold in pairs(state.holds) do
+          if hold.permits == ALL_PERMITS and owner_of(hold) == owner_of(request) then return true end
+        end
+    ";
+    const ANCHOR: &str = "return (permits_fit and limits_agree) or is_sole_owner";
+    replace_once(&v2(), ANCHOR, &[RULE, ANCHOR].concat())
 }
 
 fn replace_once(script: &str, anchor: &str, replacement: &str) -> String {
@@ -44,34 +77,46 @@ fn with_early_liveness_lease(script: &str) -> String {
 }
 
 #[test]
-fn replies_messages_and_state_are_identical() {
-    let reference = v1_with_current_rules();
+#[ignore = "needs the git history"]
+fn version_1_is_interchangeable() {
+    assert_interchangeable(&v1_with_current_rules());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_2_is_interchangeable() {
+    assert_interchangeable(&v2_with_current_rules());
+}
+
+/// Compares the replies, the messages and the stored state.
+fn assert_interchangeable(released_script: &str) {
     let mut coverage = Coverage::default();
     for seed in seeds(20) {
         println!("LOCKWRIGHT_SEED={seed}");
-        let mut v1 = Server::default();
-        let mut v2 = Server::default();
+        let mut released = Server::default();
+        let mut current = Server::default();
         for call in workload::generate(seed) {
-            let reply = call.run(&mut v2, LOCK_SCRIPT);
-            assert_eq!(call.run(&mut v1, &reference), reply, "{call:?}");
-            workload::share_contended_flag(&mut v1.db.published);
+            let reply = call.run(&mut current, LOCK_SCRIPT);
+            assert_eq!(call.run(&mut released, released_script), reply, "{call:?}");
+            workload::share_contended_flag(&mut released.db.published);
             assert_eq!(
-                canonical(&v1.db.published),
-                canonical(&v2.db.published),
+                canonical(&released.db.published),
+                canonical(&current.db.published),
                 "{call:?}"
             );
-            assert_eq!(v1.db.keys, v2.db.keys, "{call:?}");
-            coverage.record(&reply, &v2);
+            assert_eq!(released.db.keys, current.db.keys, "{call:?}");
+            coverage.record(&reply, &current);
         }
     }
     coverage.assert_complete();
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn readers_granted_together_are_not_contended() {
     const WRITE: &str = "1000000000 1000000000 8000 ";
     const READ: &str = "1 1000000000 8000 ";
-    for (script, expected) in [(LOCK_SCRIPT_V1, ["1", "0"]), (LOCK_SCRIPT, ["0", "0"])] {
+    for (script, expected) in [(&*v1(), ["1", "0"]), (LOCK_SCRIPT, ["0", "0"])] {
         let mut server = Server::default();
         server.db.subscriptions.insert("wake:a".to_owned());
         for argv in [
