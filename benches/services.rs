@@ -6,7 +6,8 @@
 //! ```
 //!
 //! lockwright and the baseline take turns on one server, so drift affects both alike. Each result is
-//! a median over those rounds. The servers keep their data in memory, where flushes are nearly free.
+//! a median over those rounds. The SQL servers flush each commit to a disk, in `/var/tmp`. The others
+//! keep their data in memory.
 //!
 //! The etcd baseline needs Go. The Curator and Redisson baselines need Java and Maven.
 
@@ -15,13 +16,13 @@ use std::time::{Duration, Instant};
 use baselines::Baseline;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::Client;
-use measure::throughput;
 use support::service::Service;
+use workload::{Locks, Round, Workload};
 
 mod baselines;
-mod measure;
 #[path = "../tests/support/mod.rs"]
 mod support;
+mod workload;
 
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -30,53 +31,62 @@ const STABLE_ROUNDS: usize = 5;
 const SIGNIFICANT_GAIN: f64 = 1.05;
 const MAX_WARM_UP: Duration = Duration::from_secs(36);
 
-/// Tasks that acquire and release locks, with an empty critical section.
 #[derive(Clone, Copy)]
-struct Workload {
+struct Row {
     title: &'static str,
+    workload: Workload,
     clients: usize,
     /// Per client.
     tasks: usize,
     rounds: usize,
-    names: Names,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Names {
-    One,
-    NewPerCycle,
 }
 
 /// Measured only on etcd, where a name's earlier acquisitions slow it down until a compaction.
-const NEW_NAMES: Workload = Workload {
+const NEW_NAMES: Row = Row {
     title: "uncontended, new names",
-    names: Names::NewPerCycle,
-    ..WORKLOADS[0]
+    workload: Workload::Fresh,
+    ..ROWS[0]
 };
 
-const WORKLOADS: [Workload; 3] = [
-    Workload {
+const ROWS: [Row; 3] = [
+    Row {
         title: "uncontended",
+        workload: Workload::Hot,
         clients: 1,
         tasks: 1,
         rounds: 9,
-        names: Names::One,
     },
-    Workload {
+    Row {
         title: "contended, 2 clients",
+        workload: Workload::Hot,
         clients: 2,
         tasks: 1,
         rounds: 3,
-        names: Names::One,
     },
-    Workload {
+    Row {
         title: "contended, 4 clients x 32 tasks",
+        workload: Workload::Hot,
         clients: 4,
         tasks: 32,
         rounds: 3,
-        names: Names::One,
     },
 ];
+
+impl Row {
+    /// Returns the cycles per second of one round.
+    async fn measure(self, clients: &[impl Locks]) -> Result<f64> {
+        let round = Round {
+            workload: self.workload,
+            tasks: self.clients * self.tasks,
+            name: &match self.workload {
+                Workload::Fresh => fastrand::u32(..).to_string(),
+                _ => "0".to_owned(),
+            },
+            length: ROUND,
+        };
+        Ok(round.run(clients).await?.result)
+    }
+}
 
 type Result<T = ()> = anyhow::Result<T>;
 
@@ -95,8 +105,8 @@ async fn main() -> Result {
             continue;
         }
         let (server, baseline) = match name {
-            "postgres" => (Service::postgres(), Baseline::AdvisoryLocks),
-            "mysql" => (Service::mysql(), Baseline::GetLock),
+            "postgres" => (Service::durable_postgres(), Baseline::AdvisoryLocks),
+            "mysql" => (Service::durable_mysql(), Baseline::GetLock),
             "etcd" => (Service::etcd(), Baseline::go_mutex()?),
             "zookeeper" => (Service::zookeeper(), Baseline::curator()),
             _ => (Service::redisson(), Baseline::redisson()?),
@@ -112,8 +122,8 @@ async fn main() -> Result {
         if name == "etcd" {
             comparison.report(NEW_NAMES).await?;
         }
-        for workload in WORKLOADS {
-            comparison.report(workload).await?;
+        for row in ROWS {
+            comparison.report(row).await?;
         }
     }
     Ok(())
@@ -136,7 +146,7 @@ impl Comparison {
     /// Runs both sides, because they exercise different code in a ZooKeeper server.
     async fn warm_up(&mut self) -> Result {
         let started = Instant::now();
-        let [uncontended, contended, _] = WORKLOADS;
+        let [uncontended, contended, _] = ROWS;
         self.round(contended).await?;
         let mut best = Rates::default();
         let mut stable_rounds = 0;
@@ -165,10 +175,10 @@ impl Comparison {
         Ok(())
     }
 
-    async fn report(&mut self, workload: Workload) -> Result {
+    async fn report(&mut self, row: Row) -> Result {
         let mut rounds = Vec::new();
-        for _ in 0..workload.rounds {
-            rounds.push(self.round(workload).await?);
+        for _ in 0..row.rounds {
+            rounds.push(self.round(row).await?);
         }
         let sorted = |value: fn(&Rates) -> f64| {
             let mut values: Vec<_> = rounds.iter().map(value).collect();
@@ -179,7 +189,7 @@ impl Comparison {
         let median = rounds.len() / 2;
         println!(
             "{:44}{:>11.0}{:>10.0}{:>8.2}  {:.2} to {:.2}",
-            format!("{}: {}", self.name, workload.title),
+            format!("{}: {}", self.name, row.title),
             sorted(|rates| rates.lockwright)[median],
             sorted(|rates| rates.baseline)[median],
             ratios[median],
@@ -189,24 +199,13 @@ impl Comparison {
         Ok(())
     }
 
-    async fn round(&mut self, workload: Workload) -> Result<Rates> {
+    async fn round(&mut self, row: Row) -> Result<Rates> {
         let connect = async |_| Client::connect(self.server.url()).await;
-        let clients = try_join_all((0..workload.clients).map(connect)).await?;
-        let cycle = async |task: usize| {
-            let name = match workload.names {
-                Names::One => 0,
-                Names::NewPerCycle => fastrand::u64(..),
-            };
-            Ok(clients[task % clients.len()]
-                .lock(name.to_string())
-                .await?
-                .unlock()
-                .await?)
-        };
-        let lockwright = throughput(ROUND, workload.clients * workload.tasks, cycle).await;
+        let clients = try_join_all((0..row.clients).map(connect)).await?;
+        let lockwright = row.measure(&clients).await?;
         join_all(clients.iter().map(Client::close)).await;
         drop(clients);
-        let baseline = self.baseline.measure(&self.server, workload).await?;
+        let baseline = self.baseline.measure(&self.server, row).await?;
         Ok(Rates {
             lockwright,
             baseline,

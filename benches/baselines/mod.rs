@@ -3,17 +3,18 @@
 //! A Java baseline keeps one JVM for all rounds, so that it stays warm.
 
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use tokio::sync::Mutex;
 use tokio_postgres::NoTls;
 
-use crate::measure::throughput;
 use crate::support::mysql::Admin;
 use crate::support::service::Service;
 use crate::support::worker::Worker;
-use crate::{ROUND, Result, Workload};
+use crate::workload::{Locks, Mode, Workload};
+use crate::{ROUND, Result, Row};
 
 const GO_PROGRAM: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/etcd-mutex");
 
@@ -58,17 +59,27 @@ impl Baseline {
     }
 
     /// Runs one round, and returns the acquisitions per second.
-    pub async fn measure(&mut self, server: &Service, workload: Workload) -> Result<f64> {
-        let Workload { clients, tasks, .. } = workload;
+    pub async fn measure(&mut self, server: &Service, row: Row) -> Result<f64> {
+        let Row { clients, tasks, .. } = row;
         let (port, millis, all_tasks) = (server.port(), ROUND.as_millis(), clients * tasks);
         let output = match self {
-            Self::AdvisoryLocks => return advisory_locks(server, all_tasks).await,
-            Self::GetLock => return Ok(get_lock(server, all_tasks).await),
+            // A waiter blocks its connection, so each task needs its own.
+            Self::AdvisoryLocks => {
+                let sessions = (0..all_tasks).map(|_| AdvisoryLock::connect(server));
+                return row.measure(&try_join_all(sessions).await?).await;
+            }
+            Self::GetLock => {
+                let sessions = (0..all_tasks).map(|_| GetLock::connect(server));
+                return row.measure(&join_all(sessions).await).await;
+            }
             Self::GoMutex => {
+                let names = match row.workload {
+                    Workload::Fresh => "NewPerCycle",
+                    _ => "One",
+                };
                 let args = format!(
-                    "127.0.0.1:{port} {clients} {tasks} {} {:?}",
-                    ROUND.as_secs(),
-                    workload.names
+                    "127.0.0.1:{port} {clients} {tasks} {} {names}",
+                    ROUND.as_secs()
                 );
                 run(Command::new(GO_PROGRAM).args(args.split(' ')))?
             }
@@ -95,33 +106,53 @@ impl Baseline {
     }
 }
 
-/// A waiter blocks its connection, so each task needs its own.
-async fn advisory_locks(server: &Service, tasks: usize) -> Result<f64> {
-    let connect = async |_| {
+#[derive(Clone)]
+struct AdvisoryLock(Arc<tokio_postgres::Client>);
+
+impl AdvisoryLock {
+    async fn connect(server: &Service) -> Result<Self> {
         let (client, connection) = tokio_postgres::connect(&server.url(), NoTls).await?;
         tokio::spawn(connection);
-        anyhow::Ok(client)
-    };
-    let clients = try_join_all((0..tasks).map(connect)).await?;
-    let cycle = async |task: usize| {
-        let client = &clients[task];
-        client.batch_execute("SELECT pg_advisory_lock(1)").await?;
-        Ok(client.batch_execute("SELECT pg_advisory_unlock(1)").await?)
-    };
-    Ok(throughput(ROUND, tasks, cycle).await)
+        Ok(Self(client.into()))
+    }
 }
 
-/// Also needs a connection per task.
-async fn get_lock(server: &Service, tasks: usize) -> f64 {
-    let connect = async |_| Mutex::new(Admin::connect(server).await);
-    let sessions = join_all((0..tasks).map(connect)).await;
-    let cycle = async |task: usize| {
-        let mut session = sessions[task].lock().await;
-        ensure!(session.get::<bool>("SELECT GET_LOCK('a', 60)").await);
-        ensure!(session.get::<bool>("SELECT RELEASE_LOCK('a')").await);
+impl Locks for AdvisoryLock {
+    type Held = ();
+
+    async fn lock(&self, _: &str, _: Mode) -> Result {
+        Ok(self.0.batch_execute("SELECT pg_advisory_lock(1)").await?)
+    }
+
+    async fn unlock(&self, (): ()) -> Result {
+        Ok(self.0.batch_execute("SELECT pg_advisory_unlock(1)").await?)
+    }
+}
+
+#[derive(Clone)]
+struct GetLock(Arc<Mutex<Admin>>);
+
+impl GetLock {
+    async fn connect(server: &Service) -> Self {
+        Self(Arc::new(Mutex::new(Admin::connect(server).await)))
+    }
+
+    async fn query(&self, sql: &str) -> Result {
+        ensure!(self.0.lock().await.get::<bool>(sql).await);
         Ok(())
-    };
-    throughput(ROUND, tasks, cycle).await
+    }
+}
+
+impl Locks for GetLock {
+    type Held = ();
+
+    async fn lock(&self, _: &str, _: Mode) -> Result {
+        self.query("SELECT GET_LOCK('a', 60)").await
+    }
+
+    async fn unlock(&self, (): ()) -> Result {
+        self.query("SELECT RELEASE_LOCK('a')").await
+    }
 }
 
 fn run(command: &mut Command) -> Result<String> {

@@ -45,6 +45,13 @@ static PGBOUNCER: Kind = Kind {
     ..POSTGRES
 };
 
+#[cfg(feature = "mysql")]
+static MYSQL: Kind = Kind {
+    url: "mysql://root@127.0.0.1:PORT/app",
+    kill_signal: "KILL",
+    command: super::mysql::command,
+};
+
 static REDISSON: Kind = Kind {
     url: "redisson://127.0.0.1:PORT",
     kill_signal: "KILL",
@@ -81,15 +88,40 @@ impl Service {
     /// Starts MariaDB or MySQL with a passwordless `root` user and the database `app`.
     #[cfg(feature = "mysql")]
     pub fn mysql() -> Self {
-        static MYSQL: Kind = Kind {
-            url: "mysql://root@127.0.0.1:PORT/app",
-            kill_signal: "KILL",
-            command: super::mysql::command,
-        };
         Self::start(&MYSQL, Vec::new())
     }
 
     /// Starts a Redis server with AOF persistence, addressed by a `redisson://` URL.
+    /// For benchmarks: flushes each commit to a disk.
+    pub fn durable_postgres() -> Self {
+        static DURABLE: Kind = Kind {
+            command: |dir, port, peers| {
+                let mut command = postgres(dir, port, peers);
+                command.args(["-c", "fsync=on"]);
+                command
+            },
+            ..POSTGRES
+        };
+        Self::start_on_disk(&DURABLE)
+    }
+
+    /// For benchmarks: flushes each commit to a disk.
+    #[cfg(feature = "mysql")]
+    pub fn durable_mysql() -> Self {
+        static DURABLE: Kind = Kind {
+            command: |dir, port, peers| {
+                let mut command = super::mysql::command(dir, port, peers);
+                command.args([
+                    "--innodb-flush-log-at-trx-commit=1",
+                    "--innodb-doublewrite=ON",
+                ]);
+                command
+            },
+            ..MYSQL
+        };
+        Self::start_on_disk(&DURABLE)
+    }
+
     pub fn redisson() -> Self {
         Self::start(&REDISSON, Vec::new())
     }
@@ -158,6 +190,16 @@ impl Service {
                 .and_then(|()| std::fs::write(path, content))
                 .expect("write the configuration");
         }
+        Self::start_in(dir, kind, peer_ports)
+    }
+
+    /// Uses `/var/tmp`, because `/tmp` is often in memory.
+    fn start_on_disk(kind: &'static Kind) -> Self {
+        let dir = tempfile::tempdir_in("/var/tmp").expect("create the data directory");
+        Self::start_in(dir, kind, Vec::new())
+    }
+
+    fn start_in(dir: tempfile::TempDir, kind: &'static Kind, peer_ports: Vec<u16>) -> Self {
         // Retry, because another process may bind the port before the server does.
         for _ in 0..20 {
             let port = free_port();

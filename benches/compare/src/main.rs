@@ -3,23 +3,29 @@
 //! Every round runs all libraries in turn, so that machine load affects them alike.
 
 use std::collections::BTreeMap;
+use std::slice;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use crate::report::{Results, Sample, median};
+use crate::report::{Results, Sample};
 use crate::runner::{ROUND, Runner};
+use crate::support::cluster::Cluster;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::workloads::{LIBRARIES, Library, Program, ROWS};
+use crate::table::{LIBRARIES, Library, Program, ROWS, Target};
+use crate::workload::median;
 
 mod cache;
+mod chart;
 mod locks;
 mod measure;
 mod report;
 mod runner;
 mod support;
-mod workloads;
+mod table;
+#[path = "../../workload/mod.rs"]
+mod workload;
 
 const ROUNDS: usize = 5;
 
@@ -44,6 +50,7 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());
     proxy.delay(Duration::from_micros(500)); // in each direction
+    let cluster = tokio::runtime::Runtime::new()?.block_on(Cluster::start(3, 0));
 
     let mut runners = BTreeMap::new();
     for library in libraries() {
@@ -58,26 +65,29 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
         for row in ROWS.iter().filter(|row| matches(row.title, row_filter)) {
-            let port = if row.is_delayed {
-                proxy.port()
-            } else {
-                server.port()
+            let (port, servers) = match row.target {
+                Target::Server => (server.port(), slice::from_ref(&server)),
+                Target::DistantServer => (proxy.port(), slice::from_ref(&server)),
+                Target::Cluster => (cluster.nodes[0].port(), &cluster.nodes[..]),
             };
+            let cpu_seconds = || servers.iter().map(Server::cpu_seconds).sum::<f64>();
             // In a fixed order, one library would always follow the JVM and its background threads.
             let mut order: Vec<_> = libraries()
-                .filter(|library| library.supports(row.workload))
+                .filter(|library| library.workload(row).is_some())
                 .collect();
             fastrand::shuffle(&mut order);
             for library in order {
                 // One library's keys must not expire on another's time.
-                server.connection().ok(&["FLUSHALL"]);
-                let cpu_before = server.cpu_seconds();
+                for server in servers {
+                    server.connection().ok(&["FLUSHALL"]);
+                }
+                let cpu_before = cpu_seconds();
                 let runner = runners.get_mut(library.title).context("no runner")?;
                 let measured = runner
                     .run(library, port, row)
                     .with_context(|| format!("{}: {}", library.title, row.title))?;
                 let cycles = measured.result * ROUND.as_secs_f64();
-                let server_micros = (server.cpu_seconds() - cpu_before) * 1e6 / cycles;
+                let server_micros = (cpu_seconds() - cpu_before) * 1e6 / cycles;
                 results.add(
                     row,
                     library,
@@ -101,7 +111,7 @@ fn warm_up(runner: &mut Runner, library: &Library, port: u16) -> Result {
     for row in ROWS
         .iter()
         .chain(&ROWS)
-        .filter(|row| library.supports(row.workload))
+        .filter(|row| library.workload(row).is_some())
     {
         runner.run(library, port, row)?;
     }

@@ -1,16 +1,15 @@
 //! The runner for the Rust libraries. `go/main.go` and `java/Compare.java` do the same.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::bail;
 use futures_util::future::{join_all, try_join_all};
-use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout_at};
+use redis::cluster::ClusterClient;
 
 use crate::Result;
-use crate::locks::{Locks, Mode};
-use crate::report::median;
-use crate::workloads::Workload;
+use crate::locks::{Distkit, Rslock, SetNx};
+use crate::runner::CLUSTER_PREFIX;
+use crate::workload::{Measurement, Round};
 
 #[tokio::main]
 pub async fn serve() -> Result {
@@ -20,157 +19,71 @@ pub async fn serve() -> Result {
         else {
             bail!("invalid request {line:?}")
         };
-        let workload = serde_json::from_value(name.split('-').next().into())?;
-        let port = port.parse()?;
-        let clients =
-            try_join_all((0..clients.parse()?).map(|_: u32| Locks::connect(library, port))).await?;
-        let round = Duration::from_millis(millis.parse()?);
-        let reply = match workload {
-            Workload::Handoff => handoff_latency(&clients, name, round).await?.to_string(),
-            _ => throughput(&clients, workload, tasks.parse()?, name, round).await?,
+        let round = Round {
+            workload: serde_json::from_value(name.split('-').next().into())?,
+            tasks: tasks.parse()?,
+            name,
+            length: Duration::from_millis(millis.parse()?),
         };
-        join_all(clients.into_iter().map(Locks::close)).await;
-        println!("{reply}");
+        let Measurement {
+            result,
+            p50_wait_micros,
+            p99_wait_micros,
+            fairness,
+        } = measure(library, port, clients.parse()?, round).await?;
+        println!("{result} {p50_wait_micros} {p99_wait_micros} {fairness}");
     }
     Ok(())
 }
 
-async fn throughput(
-    clients: &[Locks],
-    workload: Workload,
-    tasks: usize,
-    name: &str,
-    round: Duration,
-) -> Result<String> {
-    let end = Instant::now() + round;
-    let tasks = (0..tasks).map(|id| {
-        let task = Task {
-            client: clients[id % clients.len()].clone(),
-            workload,
-            name: name.to_owned(),
-            id,
-            end,
-            cycles: 0,
-            waits: Vec::new(),
-            waiting_since: None,
-        };
-        tokio::spawn(task.run())
-    });
-    let tasks: Vec<Task> = try_join_all(tasks)
-        .await?
-        .into_iter()
-        .collect::<Result<_>>()?;
-    let mut waits: Vec<_> = tasks.iter().flat_map(|task| &task.waits).collect();
-    waits.sort_unstable();
-    let percentile = |rank: usize| waits[waits.len() * rank / 100].as_secs_f64() * 1e6;
-    let cycles = || tasks.iter().map(|task| f64::from(task.cycles));
-    let total: f64 = cycles().sum();
-    let fairness =
-        total * total / (tasks.len() as f64 * cycles().map(|count| count * count).sum::<f64>());
-    Ok(format!(
-        "{} {} {} {fairness}",
-        total / round.as_secs_f64(),
-        percentile(50),
-        percentile(99)
-    ))
-}
-
-struct Task {
-    client: Locks,
-    workload: Workload,
-    name: String,
-    id: usize,
-    end: Instant,
-    cycles: u32,
-    waits: Vec<Duration>,
-    waiting_since: Option<Instant>,
-}
-
-impl Task {
-    async fn run(mut self) -> Result<Self> {
-        let end = self.end.into();
-        let work = async {
-            match (self.workload, self.client.clone()) {
-                (Workload::Reenter, Locks::Lockwright(client)) => {
-                    client.lock(&self.name).with(|_| self.repeat()).await?
-                }
-                (Workload::Reenter, Locks::Released(client)) => {
-                    let outer = client.lock(&self.name);
-                    released::Owner::new()
-                        .scope(async { outer.await?.run(self.repeat()).await? })
-                        .await
-                }
-                _ => self.repeat().await,
-            }
-        };
-        timeout_at(end, work).await.unwrap_or(Ok(()))?;
-        // A wait that the end of the round cut short counts too, or starvation would not show.
-        self.record_wait();
-        Ok(self)
-    }
-
-    async fn repeat(&mut self) -> Result {
-        loop {
-            let now = Instant::now();
-            if now >= self.end {
-                return Ok(());
-            }
-            self.waiting_since = Some(now);
-            match (self.workload, &self.client) {
-                (Workload::With | Workload::Reenter, Locks::Lockwright(client)) => {
-                    client
-                        .lock(&self.name)
-                        .with(async |_| self.record_wait())
-                        .await?
-                }
-                _ => self.lock_and_unlock().await?,
-            }
-            self.cycles += 1;
+async fn measure(library: &str, port: &str, count: usize, round: Round<'_>) -> Result<Measurement> {
+    let cluster_port = port.strip_prefix(CLUSTER_PREFIX);
+    let url = &format!("redis://127.0.0.1:{}", cluster_port.unwrap_or(port));
+    let our_url = &match cluster_port {
+        Some(_) => url.replace("redis://", "redis-cluster://"),
+        None => url.clone(),
+    };
+    let open = || redis::Client::open(&**url);
+    match library {
+        "lockwright" => {
+            let clients = connect(count, async || {
+                Ok(lockwright::Client::connect(our_url).await?)
+            })
+            .await?;
+            let measured = round.run(&clients).await;
+            join_all(clients.iter().map(lockwright::Client::close)).await;
+            measured
+        }
+        "released" => {
+            let clients = connect(
+                count,
+                async || Ok(released::Client::connect(our_url).await?),
+            )
+            .await?;
+            let measured = round.run(&clients).await;
+            join_all(clients.iter().map(released::Client::close)).await;
+            measured
+        }
+        "distkit" => {
+            let client = async || Ok(Distkit(open()?.get_connection_manager().await?));
+            round.run(&connect(count, client).await?).await
+        }
+        "rslock" => {
+            let client = async || Ok(Rslock(rslock::LockManager::new(vec![&**url])));
+            round.run(&connect(count, client).await?).await
+        }
+        _ if cluster_port.is_some() => {
+            let cluster = ClusterClient::new([&**url])?;
+            let client = async || Ok(SetNx(cluster.get_async_connection().await?));
+            round.run(&connect(count, client).await?).await
+        }
+        _ => {
+            let client = async || Ok(SetNx(open()?.get_multiplexed_async_connection().await?));
+            round.run(&connect(count, client).await?).await
         }
     }
-
-    async fn lock_and_unlock(&mut self) -> Result {
-        let name = match self.workload {
-            Workload::Fresh => &format!("{}-{}-{}", self.name, self.id, self.cycles),
-            Workload::Mixed => &format!("{}-{}", self.name, fastrand::u32(..1000)),
-            _ => &self.name,
-        };
-        let mode = match self.workload {
-            Workload::Mixed if fastrand::u8(..20) == 0 => Mode::Write,
-            Workload::Mixed | Workload::Read => Mode::Read,
-            Workload::Fair => Mode::Fair,
-            _ => Mode::Plain,
-        };
-        let held = self.client.lock(name, mode).await?;
-        self.record_wait();
-        if self.workload == Workload::Work {
-            // tokio's timer would round this up to 2 ms, unlike those of Go and Java.
-            spawn_blocking(|| std::thread::sleep(Duration::from_millis(1))).await?;
-        }
-        self.client.unlock(held).await
-    }
-
-    fn record_wait(&mut self) {
-        self.waits
-            .extend(self.waiting_since.take().map(|since| since.elapsed()));
-    }
 }
 
-/// Returns the median time from the start of a release to the waiter's acquire, in microseconds.
-async fn handoff_latency(clients: &[Locks], name: &str, round: Duration) -> Result<f64> {
-    let (mut times, started) = (Vec::new(), Instant::now());
-    while started.elapsed() < round {
-        let held = clients[0].lock(name, Mode::Plain).await?;
-        let (waiter, name) = (clients[1].clone(), name.to_owned());
-        let next = tokio::spawn(async move {
-            let held = waiter.lock(&name, Mode::Plain).await?;
-            let acquired_at = Instant::now();
-            waiter.unlock(held).await.map(|()| acquired_at)
-        });
-        sleep(Duration::from_millis(20)).await; // let the waiter start waiting
-        let released = Instant::now();
-        clients[0].unlock(held).await?;
-        times.push((next.await?? - released).as_secs_f64() * 1e6);
-    }
-    Ok(median(times))
+async fn connect<T>(count: usize, client: impl AsyncFn() -> Result<T>) -> Result<Vec<T>> {
+    try_join_all((0..count).map(|_| client())).await
 }

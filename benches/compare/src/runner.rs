@@ -1,7 +1,7 @@
 //! A child process that runs one library.
 //!
 //! It reads `<library> <port> <clients> <tasks> <milliseconds> <workload>-<id>` lines, and answers
-//! each with the fields of a [`Measurement`]. A handoff has only the first.
+//! each with the fields of a [`Measurement`]. A handoff needs only the first.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -10,19 +10,13 @@ use std::time::Duration;
 use anyhow::Context;
 
 use crate::Result;
-use crate::workloads::{Library, Program, Row};
+use crate::table::{Library, Program, Row, Target};
+use crate::workload::Measurement;
 
 pub const ROUND: Duration = Duration::from_millis(500);
+/// Precedes the port of a cluster node.
+pub const CLUSTER_PREFIX: &str = "cluster:";
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-
-pub struct Measurement {
-    /// Cycles per second, or the microseconds of a handoff.
-    pub result: f64,
-    pub p50_wait_micros: f64,
-    pub p99_wait_micros: f64,
-    /// Jain's index of the cycles per task.
-    pub fairness: f64,
-}
 
 pub struct Runner {
     child: Child,
@@ -52,10 +46,15 @@ impl Runner {
     }
 
     pub fn run(&mut self, library: &Library, port: u16, row: &Row) -> Result<Measurement> {
-        let workload = serde_json::to_string(&row.workload)?.replace('"', "");
+        let workload = library.workload(row).context("unsupported workload")?;
+        let workload = serde_json::to_string(&workload)?.replace('"', "");
+        let prefix = match row.target {
+            Target::Cluster => CLUSTER_PREFIX,
+            Target::Server | Target::DistantServer => "",
+        };
         // A new name each time, because cancelled tasks can leave locks held.
         let request = format!(
-            "{} {port} {} {} {} {workload}-{:x}\n",
+            "{} {prefix}{port} {} {} {} {workload}-{:x}\n",
             library.id(),
             row.clients,
             row.tasks,

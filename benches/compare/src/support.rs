@@ -1,6 +1,8 @@
 //! The server and proxy fixtures of the test suite.
 #![allow(dead_code, reason = "the tests use the rest")]
 
+#[path = "../../../tests/support/cluster.rs"]
+pub mod cluster;
 #[path = "../../../tests/support/frames.rs"]
 pub mod frames;
 #[path = "../../../tests/support/proxy.rs"]
@@ -9,3 +11,5 @@ pub mod proxy;
 pub mod resp;
 #[path = "../../../tests/support/server.rs"]
 pub mod server;
+#[path = "../../../tests/support/time.rs"]
+pub mod time;

@@ -1,31 +1,6 @@
 //! The rows and columns of the comparison.
 
-use serde::{Deserialize, Serialize};
-
-/// The critical section is empty unless stated otherwise. Runners receive the lower-case name as
-/// the prefix of the lock name.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Workload {
-    /// A new name for every acquire.
-    Fresh,
-    /// All tasks compete for one lock.
-    Hot,
-    /// `Hot`, through `Lock::with`.
-    With,
-    /// `Hot`, with a thread sleeping 1 ms in the critical section.
-    Work,
-    /// All tasks compete for one fair lock.
-    Fair,
-    /// All tasks acquire one read lock.
-    Read,
-    /// 95% reads and 5% writes over 1,000 names.
-    Mixed,
-    /// The holder of a lock acquires it again.
-    Reenter,
-    /// The latency from one client's release to another client's acquire.
-    Handoff,
-}
+use crate::workload::Workload;
 
 pub struct Row {
     pub title: &'static str,
@@ -33,26 +8,38 @@ pub struct Row {
     pub clients: usize,
     /// The total over all clients. Zero for a handoff.
     pub tasks: usize,
-    /// Whether a proxy adds 1 ms of round-trip time.
-    pub is_delayed: bool,
+    pub target: Target,
 }
 
-pub const ROWS: [Row; 15] = [
+#[derive(Clone, Copy, PartialEq)]
+pub enum Target {
+    Server,
+    /// A proxy adds 1 ms of round-trip time.
+    DistantServer,
+    /// Three primaries.
+    Cluster,
+}
+
+pub const ROWS: [Row; 19] = [
     Row::new("uncontended, 1 task", Workload::Fresh, 1, 1),
     Row::new("uncontended, 64 tasks", Workload::Fresh, 1, 64),
     Row::new("uncontended, 256 tasks", Workload::Fresh, 1, 256),
-    Row::new("uncontended, 64 tasks, 1 ms RTT", Workload::Fresh, 1, 64).delayed(),
+    Row::new("uncontended, 64 tasks, 1 ms RTT", Workload::Fresh, 1, 64).on(Target::DistantServer),
+    Row::new("dropped guard, 1 task", Workload::Dropped, 1, 1),
+    Row::new("dropped guard, 256 tasks", Workload::Dropped, 1, 256),
+    Row::new("Cluster, uncontended, 256 tasks", Workload::Fresh, 1, 256).on(Target::Cluster),
     Row::new("re-entry", Workload::Reenter, 1, 1),
     Row::new("one lock, 4 x 32", Workload::Hot, 4, 128),
     Row::new("one lock through `with`, 4 x 32", Workload::With, 4, 128),
-    Row::new("one lock, 4 x 32, 1 ms RTT", Workload::Hot, 4, 128).delayed(),
+    Row::new("one lock, 4 x 32, 1 ms RTT", Workload::Hot, 4, 128).on(Target::DistantServer),
     Row::new("one lock, 4 x 32, 1 ms of work", Workload::Work, 4, 128),
     Row::new("fair lock, 4 x 32", Workload::Fair, 4, 128),
     Row::new("fair lock, 16 x 1", Workload::Fair, 16, 16),
+    Row::new("16 permits, 4 x 16", Workload::Permits, 4, 64),
     Row::new("one read lock, 64 tasks", Workload::Read, 1, 64),
     Row::new("95% reads, 1,000 names, 4 x 16", Workload::Mixed, 4, 64),
     Row::new("handoff latency", Workload::Handoff, 2, 0),
-    Row::new("handoff latency, 1 ms RTT", Workload::Handoff, 2, 0).delayed(),
+    Row::new("handoff latency, 1 ms RTT", Workload::Handoff, 2, 0).on(Target::DistantServer),
 ];
 
 /// The process that runs a library.
@@ -73,8 +60,8 @@ pub struct Library {
 pub const LIBRARIES: [Library; 11] = [
     Library::new("lockwright", Program::RustWithFred),
     Library::new("lockwright (redis)", Program::RustWithRedis),
-    Library::new("a99aae2 (fred)", Program::RustWithFred),
-    Library::new("a99aae2 (redis)", Program::RustWithRedis),
+    Library::new("released (fred)", Program::RustWithFred),
+    Library::new("released (redis)", Program::RustWithRedis),
     Library::new("SET NX", Program::RustWithRedis),
     Library::new("rslock", Program::RustWithRedis),
     Library::new("distkit", Program::RustWithRedis),
@@ -91,15 +78,12 @@ impl Row {
             workload,
             clients,
             tasks,
-            is_delayed: false,
+            target: Target::Server,
         }
     }
 
-    const fn delayed(self) -> Self {
-        Self {
-            is_delayed: true,
-            ..self
-        }
+    const fn on(self, target: Target) -> Self {
+        Self { target, ..self }
     }
 
     pub fn is_latency(&self) -> bool {
@@ -116,17 +100,29 @@ impl Library {
         self.title.split(' ').next().unwrap_or_default()
     }
 
-    pub fn is_alternative(&self) -> bool {
-        !matches!(self.id(), "lockwright" | "a99aae2")
+    pub fn is_released(&self) -> bool {
+        self.id() == "released"
     }
 
-    pub fn supports(&self, workload: Workload) -> bool {
-        let has_every_kind = !self.is_alternative() || self.id() == "Redisson";
-        match workload {
-            Workload::With => self.id() == "lockwright",
-            Workload::Fair | Workload::Reenter => has_every_kind,
+    pub fn is_alternative(&self) -> bool {
+        self.id() != "lockwright" && !self.is_released()
+    }
+
+    /// Returns what the library runs in a row, if anything.
+    pub fn workload(&self, row: &Row) -> Option<Workload> {
+        let is_ours = !self.is_alternative();
+        let is_baseline = self.id() == "SET";
+        let has_every_kind = is_ours || self.id() == "Redisson";
+        let is_supported = match row.workload {
+            _ if row.target == Target::Cluster => is_ours || is_baseline,
+            // The baseline has no read lock, so each of its tasks gets an uncontended one.
+            Workload::Read | Workload::Mixed if is_baseline => return Some(Workload::Fresh),
             Workload::Read | Workload::Mixed => has_every_kind || self.id() == "distkit",
+            Workload::Dropped => is_ours || is_baseline,
+            Workload::With | Workload::Permits => is_ours,
+            Workload::Fair | Workload::Reenter => has_every_kind,
             Workload::Fresh | Workload::Hot | Workload::Work | Workload::Handoff => true,
-        }
+        };
+        is_supported.then_some(row.workload)
     }
 }
