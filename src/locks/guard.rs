@@ -414,15 +414,14 @@ pub(super) fn commit_kept(
 
 /// Hands each part off locally or releases it, and waits for the releases.
 async fn release(mut parts: PerName<GuardPart>) -> Result<(), Lost> {
-    // Both waits are boxed to keep the future of a local handoff small.
     if parts.len() > 1 {
         return Box::pin(release_several(parts)).await;
     }
-    let mut release = match parts.remove(0).end()? {
-        Some(release) => Box::pin(release.wait()),
+    let wait = match parts.remove(0).end()? {
+        Some(release) => release.wait(),
         None => return Ok(()),
     };
-    with_timers(release.as_mut()).await
+    with_timers(pin!(wait)).await
 }
 
 async fn release_several(parts: PerName<GuardPart>) -> Result<(), Lost> {

@@ -9,6 +9,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::capabilities::{Capabilities, Feature};
 use super::error::Result;
 use super::inspect::LockInfo;
+use super::pending::PendingReply;
 use super::reply::{Event, Reply};
 use super::request::{Operation, Request};
 use super::{Check, TicketAlphabet};
@@ -105,6 +106,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Executes one operation.
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply>;
+
+    /// Like [`call`](Self::call), but sends the request before it returns.
+    fn submit(self: Arc<Self>, operation: Operation, request: &Request) -> PendingReply {
+        let request = request.clone();
+        PendingReply::start(async move { self.call(operation, &request).await })
+    }
 
     /// Renews several holds that have the same lease, and returns their replies in order.
     async fn renew_batch(&self, requests: &[Request]) -> Vec<Result<Reply>> {

@@ -2,30 +2,27 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use smallvec::SmallVec;
-
 use super::error::{BackendError, Result};
 use super::inspect::{LockInfo, TicketInfo};
 use super::reply::{Event, Grant, Reply};
 use super::request::{Request, TokenHint};
 use super::{ALL_PERMITS, HANDOFF_LEASE, PAUSE_TICKET};
 
-/// Encodes a request as `<permits> <limit> <lease ms> <owner>`.
+/// Appends a request to `text`, as `<permits> <limit> <lease ms> <owner>`.
 ///
 /// A leading zero on the lease requests short waiter timeouts. Version 1 reads the same number.
-pub fn encode_request(request: &Request) -> String {
-    format!(
-        "{} {} {}{} {}",
-        request.permits,
-        request.limit,
-        if request.has_short_timeouts() {
-            "0"
-        } else {
-            ""
-        },
-        request.lease.as_millis(),
-        request.owner.as_deref().unwrap_or_default()
-    )
+pub fn encode_request(request: &Request, text: &mut String) {
+    let mut digits = itoa::Buffer::new();
+    text.push_str(digits.format(request.permits));
+    text.push(' ');
+    text.push_str(digits.format(request.limit));
+    text.push(' ');
+    if request.has_short_timeouts() {
+        text.push('0');
+    }
+    text.push_str(digits.format(request.lease.as_millis()));
+    text.push(' ');
+    text.push_str(request.owner.as_deref().unwrap_or_default());
 }
 
 /// Encodes a token hint as the lock script's signed `floor` argument.
@@ -49,23 +46,25 @@ pub fn unexpected_reply(text: &str) -> BackendError {
 }
 
 fn parse_reply(text: &str, lease: Duration) -> Option<Reply> {
-    Some(match *text.split(' ').collect::<SmallVec<[_; 3]>>() {
-        ["granted", token, contended] => Reply::Granted(Grant {
+    let mut words = text.split_ascii_whitespace();
+    Some(match [words.next()?, words.next().unwrap_or_default()] {
+        ["granted", token] => Reply::Granted(Grant {
             token: token.parse().ok()?,
-            is_contended: contended == "1",
+            is_contended: words.next()? == "1",
             lease,
         }),
+        ["done", ""] => Reply::Released,
         ["queued", position] => Reply::Queued {
             position: position.parse().ok()?,
         },
-        ["busy"] => Reply::Busy,
-        ["deadlock"] => Reply::Deadlock,
+        ["busy", ""] => Reply::Busy,
+        ["deadlock", ""] => Reply::Deadlock,
         ["limit", limit] => Reply::LimitMismatch(limit.parse().ok()?),
         ["size", size] => Reply::Size(size.parse().ok()?),
-        ["gone"] => Reply::NotHeld,
-        ["done"] => Reply::Released,
+        ["gone", ""] => Reply::NotHeld,
         _ => return None,
     })
+    .filter(|_| words.next().is_none())
 }
 
 /// Decodes a pub/sub message. `lock_name` maps a storage key to the lock's name.

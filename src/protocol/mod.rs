@@ -17,8 +17,10 @@ mod check;
 pub mod codec;
 mod error;
 mod inspect;
+mod pending;
 mod reply;
 mod request;
+mod strings;
 mod ticket_id;
 pub mod volume;
 
@@ -29,8 +31,11 @@ pub use capabilities::{Capabilities, Feature};
 pub use check::Check;
 pub use error::{BackendError, Result};
 pub use inspect::{LockInfo, TicketInfo, matches_pattern};
+pub use pending::PendingReply;
 pub use reply::{Event, Grant, Reply};
 pub use request::{Kind, Operation, Request, TokenHint};
+#[allow(unused_imports, reason = "only the Redis backends need it")]
+pub use strings::Strings;
 pub use ticket_id::{MAX_LABEL_BYTES, PAUSE_TICKET, TicketAlphabet, TicketTags};
 
 /// The longest initial lease of a lock that the backend hands off to a waiter.

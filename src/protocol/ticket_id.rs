@@ -46,12 +46,17 @@ impl TicketTags {
         }
     }
 
-    /// Returns the ticket with these tags, for an attempt by the current task.
-    pub fn ticket(&self, client_id: &str, sequence: u64, alphabet: TicketAlphabet) -> Arc<str> {
-        // `format!` would reallocate.
-        let mut id = String::with_capacity(client_id.len() + 32);
-        let mark = if self.is_fair { "0" } else { "" };
-        let written = write!(id, "{client_id}:{mark}{sequence}");
+    /// Appends the ticket with these tags, for an attempt by the current task.
+    pub fn write_ticket(
+        &self,
+        client_id: &str,
+        sequence: u64,
+        alphabet: TicketAlphabet,
+        id: &mut String,
+    ) {
+        id.push_str(client_id);
+        id.push_str(if self.is_fair { ":0" } else { ":" });
+        id.push_str(itoa::Buffer::new().format(sequence));
         let suffix = match (self.label.as_deref(), alphabet) {
             (None, _) => task::try_id().map_or(Ok(()), |task| write!(id, ".{task}")),
             (Some(label), TicketAlphabet::Base64) => {
@@ -62,8 +67,7 @@ impl TicketTags {
                 label.bytes().try_for_each(|byte| write!(id, "{byte:03}"))
             }
         };
-        written.and(suffix).expect("writing to a string succeeds");
-        id.into()
+        suffix.expect("writing to a string succeeds");
     }
 }
 

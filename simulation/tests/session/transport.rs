@@ -46,11 +46,9 @@ fn encode_batch(batch: &[CallInFlight]) -> ScriptCall {
             });
         }
     }
-    let argv = encode::arguments(&items)
-        .to_vec()
-        .into_iter()
-        .map(str::to_owned)
-        .collect();
+    let mut argv = crate::protocol::Strings::default();
+    encode::write_arguments(items, &mut argv);
+    let argv = argv.to_vec();
     ScriptCall { keys, argv }
 }
 

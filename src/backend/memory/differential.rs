@@ -283,7 +283,11 @@ impl Harness {
         // Revoking must work with the ticket alone.
         let encoded = match operation {
             Revoke => String::new(),
-            _ => codec::encode_request(request),
+            _ => {
+                let mut terms = String::new();
+                codec::encode_request(request, &mut terms);
+                terms
+            }
         };
         let name = operation.wire_name();
         let args = ["2", key, &queue, name, &request.ticket, &encoded, "0"];

@@ -17,7 +17,7 @@ use super::connection::{Connection, ConnectionEvent, Listener, not_connected};
 use super::error::contains_any;
 use super::keys::hash_slot;
 use super::scripts::{Route, ScriptCall};
-use crate::protocol::{BackendError, Result};
+use crate::protocol::{BackendError, Result, Strings};
 use crate::runtime;
 use crate::sync::MutexExt;
 use crate::url::HostPort;
@@ -93,9 +93,9 @@ impl Cluster {
         map.primary_for(key) == map.primary_for(other)
     }
 
-    /// Runs a script on the primary for `key`. All keys of the call must be in the same slot.
-    pub async fn eval(&self, key: &str, call: ScriptCall<'_>) -> Result<Vec<String>> {
-        let node = self.map.lock_unpoisoned().connection_for(key);
+    /// Runs a script on the primary for its keys, which must all be in the same slot.
+    pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
+        let node = self.map.lock_unpoisoned().connection_for(call.first_key());
         let node = node.map_err(|error| self.on_error(error))?;
         let mut result = node.eval(call).await;
         if call.route == Route::FollowFirstKey
@@ -109,15 +109,8 @@ impl Cluster {
 
     /// During a migration, a node accepts a call only if it has all its keys. A lock without waiters
     /// has no queue on either node, so this leaves the queue out.
-    async fn eval_migrating(
-        &self,
-        source: &Connection,
-        call: ScriptCall<'_>,
-    ) -> Result<Vec<String>> {
-        let call = ScriptCall {
-            keys: &call.keys[..1],
-            ..call
-        };
+    async fn eval_migrating(&self, source: &Connection, call: &ScriptCall) -> Result<Strings> {
+        let call = &call.without_other_keys();
         let redirect = match source.eval(call).await {
             Ok(reply) => return Ok(reply),
             Err(error) => error,

@@ -19,7 +19,7 @@ use super::raw_connection::RawConnection;
 use super::reauthenticate::keep_authenticated;
 use super::scripts::{self, Route, ScriptCall};
 use super::sentinel::Sentinels;
-use crate::protocol::{BackendError, Result, ServerInfo, codec};
+use crate::protocol::{BackendError, Result, ServerInfo, Strings, codec};
 use crate::runtime;
 use crate::telemetry::ConnectionLog;
 
@@ -111,50 +111,65 @@ impl Connection {
         }
     }
 
-    /// Runs a script with `EVALSHA`.
-    pub async fn eval(&self, call: ScriptCall<'_>) -> Result<Vec<String>> {
-        let key_count = call.keys.len().to_string();
-        let command: Vec<&str> = ["EVALSHA", call.script.sha1(), &key_count]
-            .into_iter()
-            .chain(call.keys.iter().map(String::as_str))
-            .chain(call.args.iter().copied())
-            .collect();
+    pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
         if call.route == Route::Bulk {
             let socket = self.wait_until_connected().await?;
-            return Box::pin(socket.bulk().send(&command)).await;
+            return Box::pin(socket.bulk().exchange(&call.command)).await;
         }
-        self.send(&command).await
+        self.exchange(&call.command).await
     }
 
     /// Sends a command at most once.
     pub async fn send(&self, command: &[&str]) -> Result<Vec<String>> {
+        Ok(self.exchange(&command.iter().collect()).await?.to_vec())
+    }
+
+    async fn exchange(&self, command: &Strings) -> Result<Strings> {
         let socket = self.wait_until_connected().await?;
         let raw = &socket.raw;
         let request = pin!(async {
-            let mut reply = raw.send(command).await?;
-            let is_user_data = reply.first().is_some_and(|line| line == "value");
-            if self.replicas > 0
-                && !is_user_data
-                && reply.iter().any(|line| needs_replication(line))
-                && let Err(error) = Box::pin(raw.wait_for_replicas(self.replicas)).await
-            {
-                let script = socket.config.polling.select(&scripts::LOCK);
-                let is_batch = reply.len() > 1 && command.get(1) == Some(&script.sha1());
-                if !is_batch || matches!(error, BackendError::Permanent(_)) {
-                    return Err(error);
-                }
-                // The other replies of a batch are valid without the replicas.
-                for line in reply.iter_mut().filter(|line| needs_replication(line)) {
-                    *line = format!("{UNREPLICATED}{}: {error}", raw.address);
-                }
+            let reply = raw.exchange(command).await?;
+            if self.replicas == 0 {
+                return Ok(reply);
             }
-            Ok(reply)
+            Box::pin(self.confirm_replication(&socket, command, reply)).await
         });
         let result = raw.while_responsive(request).await.unwrap_or_else(|| {
             self.probe();
             Err(BackendError::transient("request timed out"))
         });
         result.map_err(|error| error.at(&raw.address))
+    }
+
+    /// Waits for the replicas if `reply` reports a write that must survive a failover.
+    async fn confirm_replication(
+        &self,
+        socket: &Socket,
+        command: &Strings,
+        reply: Strings,
+    ) -> Result<Strings> {
+        let is_user_data = reply.get(0) == Some("value");
+        if is_user_data || !reply.iter().any(needs_replication) {
+            return Ok(reply);
+        }
+        let Err(error) = socket.raw.wait_for_replicas(self.replicas).await else {
+            return Ok(reply);
+        };
+        let script = socket.config.polling.select(&scripts::LOCK);
+        let is_batch = reply.len() > 1 && command.get(1) == Some(script.sha1());
+        if !is_batch || matches!(error, BackendError::Permanent(_)) {
+            return Err(error);
+        }
+        // The other replies of a batch are valid without the replicas.
+        let failure = format!("{UNREPLICATED}{}: {error}", socket.raw.address);
+        let confirmed = |line| {
+            if needs_replication(line) {
+                &failure
+            } else {
+                line
+            }
+        };
+        Ok(reply.iter().map(confirmed).collect())
     }
 
     /// Returns the keys of all hashes that match a `SCAN` pattern.

@@ -78,14 +78,17 @@ pub fn is_out_of_memory(error: &BackendError) -> bool {
 }
 
 /// Adds the keys of a call to its `WRONGTYPE` error, which does not name any.
-pub fn explain_foreign_data(error: BackendError, keys: &[String]) -> BackendError {
+pub fn explain_foreign_data<'a>(
+    error: BackendError,
+    keys: impl Iterator<Item = &'a str>,
+) -> BackendError {
     if !is_foreign_data(&error) {
         return error;
     }
     BackendError::Permanent(format!(
         "WRONGTYPE found another application's data in {} \
          (use a different name or namespace, or move that data)",
-        keys.join(" or ")
+        keys.collect::<Vec<_>>().join(" or ")
     ))
 }
 

@@ -54,7 +54,7 @@ async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<Stri
         .flat_map(|name| keys.lock_and_queue(name))
         .collect();
     let call = ScriptCall::new(&scripts::INSPECT, &keys, &[]).via(Route::FollowFirstKey);
-    match router.eval(&keys[0], call).await {
+    match router.eval(&call).await {
         // Without permission for ASKING, a migrating lock is omitted rather than failing the listing.
         Err(BackendError::Transient(message))
             if [": ASK ", ": TRYAGAIN "]
@@ -63,6 +63,6 @@ async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<Stri
         {
             Ok(Vec::new())
         }
-        result => result,
+        result => Ok(result?.to_vec()),
     }
 }

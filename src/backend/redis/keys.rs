@@ -1,5 +1,7 @@
 //! Key and channel names. They are part of the stored format, and must not change.
 
+use crate::protocol::Strings;
+
 const CLUSTER_SLOTS: u16 = 16384;
 
 /// The names within one namespace.
@@ -20,14 +22,23 @@ impl Keys {
     /// The braces are a hash tag, which puts all keys of a lock in one cluster slot. The name is
     /// escaped so that it can neither close the tag nor collide with another name.
     pub fn lock(&self, name: &str) -> String {
-        if !name.contains(['%', '{', '}']) {
-            return [&self.namespace, ":{", name, "}"].concat();
+        let mut key = String::with_capacity(self.namespace.len() + name.len() + 3);
+        self.write_lock(name, &mut key);
+        key
+    }
+
+    fn write_lock(&self, name: &str, key: &mut String) {
+        key.push_str(&self.namespace);
+        key.push_str(":{");
+        // Without an early exit, the compiler checks many bytes at once.
+        let is_special = |byte| matches!(byte, b'%' | b'{' | b'}');
+        if name.bytes().fold(false, |any, byte| any | is_special(byte)) {
+            let name = name.replace('%', "%25");
+            key.push_str(&name.replace('{', "%7B").replace('}', "%7D"));
+        } else {
+            key.push_str(name);
         }
-        let name = name
-            .replace('%', "%25")
-            .replace('{', "%7B")
-            .replace('}', "%7D");
-        format!("{}:{{{name}}}", self.namespace)
+        key.push('}');
     }
 
     /// The inverse of [`Keys::lock`].
@@ -43,11 +54,20 @@ impl Keys {
         )
     }
 
-    /// Returns the two keys that the lock script needs for each lock.
-    pub fn lock_and_queue(&self, name: &str) -> [String; 2] {
-        let key = self.lock(name);
-        let queue = [&key, ":queue"].concat();
-        [key, queue]
+    /// Appends the two keys that the scripts need for each lock.
+    pub fn write_lock_and_queue(&self, name: &str, keys: &mut Strings) {
+        let start = keys.concat().len();
+        keys.push_with(|text| self.write_lock(name, text));
+        keys.push_with(|text| {
+            text.extend_from_within(start..);
+            text.push_str(":queue");
+        });
+    }
+
+    pub fn lock_and_queue(&self, name: &str) -> Vec<String> {
+        let mut keys = Strings::default();
+        self.write_lock_and_queue(name, &mut keys);
+        keys.to_vec()
     }
 
     pub fn fenced_value(&self, name: &str) -> String {

@@ -64,7 +64,7 @@ use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Event, Feature, FencedWrite, LockInfo,
-    Operation, Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, codec,
+    Operation, PendingReply, Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, codec,
 };
 use crate::url::{Topology, Transport, Url};
 
@@ -136,6 +136,7 @@ impl RedisBackend {
         let batcher = Batcher::start(Executor {
             router: router.clone(),
             polling: polling.clone(),
+            policy: policy.clone(),
             keys: keys.clone(),
             token_floor,
             token_scale,
@@ -152,9 +153,10 @@ impl RedisBackend {
         BackendHandle { backend, events }
     }
 
-    async fn eval(&self, call: ScriptCall<'_>) -> Result<Vec<String>> {
-        let result = self.router.eval(&call.keys[0], call).await;
-        result.map_err(|cause| error::explain_foreign_data(cause, call.keys))
+    async fn eval(&self, call: ScriptCall) -> Result<Vec<String>> {
+        let lines = self.router.eval(&call).await;
+        let lines = lines.map_err(|cause| error::explain_foreign_data(cause, call.keys()))?;
+        Ok(lines.to_vec())
     }
 
     /// Runs a command that has a single reply, in a script call of its own.
@@ -246,9 +248,11 @@ impl Backend for RedisBackend {
             return Box::pin(self.run(LockCommand::Apply(operation), slice::from_ref(request)))
                 .await;
         }
-        let reply = self.batcher.call(operation, request).await?;
-        self.policy.observe(operation, request);
-        Ok(reply)
+        self.batcher.submit(operation, request).await
+    }
+
+    fn submit(self: Arc<Self>, operation: Operation, request: &Request) -> PendingReply {
+        self.batcher.submit(operation, request)
     }
 
     async fn renew_batch(&self, requests: &[Request]) -> Vec<Result<Reply>> {
@@ -271,9 +275,7 @@ impl Backend for RedisBackend {
         if requests.is_empty() || !self.router.allows_multi_key_calls() {
             return Ok(Reply::Busy);
         }
-        let reply = self.run(LockCommand::AcquireAll, requests).await?;
-        self.policy.observe(Operation::TryAcquire, &requests[0]);
-        Ok(reply)
+        self.run(LockCommand::AcquireAll, requests).await
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {

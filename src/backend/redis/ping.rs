@@ -31,9 +31,9 @@ pub async fn detect_polling(
     }
     let (key, channel) = ([keys.lock(name)], keys.channel(name));
     let reply = router
-        .eval(&key[0], ScriptCall::new(&scripts::PROBE, &key, &[&channel]))
+        .eval(&ScriptCall::new(&scripts::PROBE, &key, &[&channel]))
         .await?;
-    polling.decide(reply == ["sharded"]);
+    polling.decide(reply.concat() == "sharded");
     if polling.is_enabled() {
         tracing::info!("the server shards PUBLISH, so waiters poll");
         router.preload(&scripts::POLLING_LOCK).await;

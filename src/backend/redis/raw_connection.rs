@@ -13,7 +13,7 @@ use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
 use super::error::{UNSUPPORTED_VERSION, classify, error_code};
 use crate::backend::credentials::{Credentials, PasswordSource};
-use crate::protocol::{BackendError, Result};
+use crate::protocol::{BackendError, Result, Strings};
 use crate::runtime::{self, send_now};
 use crate::sync::MutexExt;
 
@@ -94,6 +94,11 @@ impl RawConnection {
 
     /// Sends a command on the first poll, and waits for its reply without a timeout.
     pub async fn send(&self, command: &[&str]) -> Result<Vec<String>> {
+        Ok(self.exchange(&command.iter().collect()).await?.to_vec())
+    }
+
+    /// Like [`send`](Self::send), without an allocation for each string.
+    pub async fn exchange(&self, command: &Strings) -> Result<Strings> {
         self.track_subscriptions(command);
         let reply = self.driver.send(command).await.map_err(|text| {
             // Reconnecting reloads the scripts, and may reach the new primary.
@@ -106,11 +111,11 @@ impl RawConnection {
         Ok(reply)
     }
 
-    fn track_subscriptions(&self, command: &[&str]) {
-        if let [name @ ("SUBSCRIBE" | "UNSUBSCRIBE"), channels @ ..] = command {
+    fn track_subscriptions(&self, command: &Strings) {
+        if let Some(name @ ("SUBSCRIBE" | "UNSUBSCRIBE")) = command.get(0) {
             let mut added = self.added_channels.lock_unpoisoned();
-            for &channel in channels {
-                match *name {
+            for channel in command.iter().skip(1) {
+                match name {
                     "SUBSCRIBE" => added.insert(channel.to_owned()),
                     _ => added.remove(channel),
                 };

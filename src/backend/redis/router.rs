@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::config::{Discovery, ServerConfig};
 use super::connection::{Connection, Listener};
 use super::scripts::{Script, ScriptCall};
-use crate::protocol::{Result, ServerInfo};
+use crate::protocol::{Result, ServerInfo, Strings};
 
 pub enum Router {
     /// A standalone server, or the current primary of a Sentinel group.
@@ -48,12 +48,12 @@ impl Router {
         }
     }
 
-    /// Runs a script on the server that stores `key`.
-    pub async fn eval(&self, key: &str, call: ScriptCall<'_>) -> Result<Vec<String>> {
+    /// Runs a script on the server that stores its first key.
+    pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
         match self {
             Self::Single(connection) => connection.eval(call).await,
             // Boxed to keep the future of a call to a single server small.
-            Self::Cluster(cluster) => Box::pin(cluster.eval(key, call)).await,
+            Self::Cluster(cluster) => Box::pin(cluster.eval(call)).await,
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::{LazyLock, OnceLock};
 use sha1_smol::Sha1;
 
 use super::lock_script::LOCK_SCRIPT;
+use crate::protocol::Strings;
 
 pub static LOCK: Script = Script::new(LOCK_SCRIPT);
 pub static INSPECT: Script = Script::new(include_str!("../../../lua/inspect.v2.lua"));
@@ -51,14 +52,15 @@ impl Script {
     }
 }
 
-/// A script with its `KEYS` and `ARGV`.
-#[derive(Clone, Copy)]
-pub struct ScriptCall<'a> {
-    pub script: &'a Script,
-    pub keys: &'a [String],
-    pub args: &'a [&'a str],
+/// An `EVALSHA` command.
+pub struct ScriptCall {
+    pub command: Strings,
+    key_count: usize,
     pub route: Route,
 }
+
+/// The position of `KEYS[1]` in the command.
+const FIRST_KEY: usize = 3;
 
 /// Which connection a call uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,17 +74,46 @@ pub enum Route {
     FollowFirstKey,
 }
 
-impl<'a> ScriptCall<'a> {
-    pub fn new(script: &'a Script, keys: &'a [String], args: &'a [&'a str]) -> Self {
+impl ScriptCall {
+    pub fn new(script: &Script, keys: &[String], args: &[&str]) -> Self {
+        let mut call = Self::start(script, keys.len(), Strings::default());
+        for argument in keys.iter().map(String::as_str).chain(args.iter().copied()) {
+            call.command.push(argument);
+        }
+        call
+    }
+
+    /// Starts a call in the empty buffer `command`. The caller appends `KEYS` and `ARGV` to it.
+    pub fn start(script: &Script, key_count: usize, mut command: Strings) -> Self {
+        command.push("EVALSHA");
+        command.push(script.sha1());
+        command.push_integer(key_count);
         Self {
-            script,
-            keys,
-            args,
+            command,
+            key_count,
             route: Route::Main,
         }
     }
 
     pub fn via(self, route: Route) -> Self {
         Self { route, ..self }
+    }
+
+    pub fn first_key(&self) -> &str {
+        self.command.get(FIRST_KEY).unwrap_or_default()
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.command.iter().skip(FIRST_KEY).take(self.key_count)
+    }
+
+    pub fn without_other_keys(&self) -> Self {
+        let start = self.command.iter().take(FIRST_KEY - 1);
+        let args = self.command.iter().skip(FIRST_KEY + self.key_count);
+        Self {
+            command: start.chain(["1", self.first_key()]).chain(args).collect(),
+            key_count: 1,
+            route: self.route,
+        }
     }
 }

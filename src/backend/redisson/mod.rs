@@ -117,7 +117,7 @@ impl RedissonBackend {
         let known_count = keys.len();
         for _ in 0..MAX_DECLARATION_ATTEMPTS {
             let call = ScriptCall::new(&scripts::REDISSON, &keys, args);
-            let reply = self.connection.eval(call).await?;
+            let reply = self.connection.eval(&call).await?.to_vec();
             if reply.first().is_none_or(|line| line != "declare") {
                 return Ok(reply);
             }
@@ -152,7 +152,10 @@ impl RedissonBackend {
             Err(BackendError::Permanent(message)) if message.contains(": KIND ") => {
                 return Err(kind_mismatch(request));
             }
-            Err(error) => return Err(explain_foreign_data(error, &self.keys.required_by(request))),
+            Err(error) => {
+                let keys = self.keys.required_by(request);
+                return Err(explain_foreign_data(error, keys.iter().map(String::as_str)));
+            }
             Ok(lines) => lines.concat(),
         };
 

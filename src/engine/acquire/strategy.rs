@@ -140,7 +140,7 @@ impl<'a> Acquire<'a> {
             Strategy::OwnerInLocalQueue => {
                 Box::pin(self.via_owner_in_local_queue(entry, wait)).await?
             }
-            Strategy::SharedRead => Box::pin(self.via_shared_read(entry, wait)).await?,
+            Strategy::SharedRead => self.via_shared_read(entry, wait).await?,
             Strategy::Permit => Box::pin(self.via_permit(entry, wait)).await?,
             Strategy::Dedicated => self.via_dedicated_ticket(entry, wait).await?,
         };
@@ -192,7 +192,7 @@ impl<'a> Acquire<'a> {
 
     async fn via_dedicated_ticket(&self, entry: &LockEntry, wait: &Wait<'_>) -> ClaimResult {
         let mut hold = Box::new(self.new_hold(entry));
-        let token = Box::pin(hold.acquire(wait)).await?;
+        let token = hold.acquire(wait).await?;
         Ok(token.map(|_| Claim::Dedicated(hold)))
     }
 

@@ -3,12 +3,14 @@
 //! Two `Lock` values with the same name refer to the same [`LockEntry`], so callers may create a
 //! `Lock` for each use. An entry is removed when its last user is dropped.
 
-use std::collections::HashMap;
-use std::mem;
+use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
+use std::{mem, ptr};
 
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use smallvec::SmallVec;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -40,11 +42,20 @@ pub enum IdlePolicy {
 pub struct LockTable {
     pub session: Arc<Session>,
     idle_policy: IdlePolicy,
-    entries: Mutex<HashMap<Arc<str>, Weak<LockEntry>>>,
+    entries: Mutex<HashTable<Registration>>,
+    hasher: RandomState,
+}
+
+/// Like its entry, it stores the hash, so that a name is hashed only once.
+struct Registration {
+    hash: u64,
+    name: Arc<str>,
+    entry: Weak<LockEntry>,
 }
 
 pub struct LockEntry {
     pub name: Arc<str>,
+    hash: u64,
     pub(in crate::engine) waiters: Waiters,
     table: Arc<LockTable>,
     /// Created on demand. There is rarely more than one.
@@ -80,16 +91,22 @@ impl LockTable {
             session,
             idle_policy,
             entries: Mutex::default(),
+            hasher: RandomState::new(),
         })
     }
 
     pub fn entry(self: &Arc<Self>, name: String) -> Arc<LockEntry> {
+        let hash = self.hasher.hash_one(&name);
         let mut entries = self.entries.lock_unpoisoned();
-        if let Some(entry) = entries.get(name.as_str()).and_then(Weak::upgrade) {
+        let slot = entries.entry(hash, |known| *known.name == *name, |known| known.hash);
+        if let Entry::Occupied(known) = &slot
+            && let Some(entry) = known.get().entry.upgrade()
+        {
             return entry;
         }
         let entry = Arc::new(LockEntry {
             name: name.into(),
+            hash,
             waiters: Waiters::default(),
             table: self.clone(),
             queues: Mutex::default(),
@@ -97,7 +114,11 @@ impl LockTable {
             shared_read: Mutex::default(),
             last_holder: Mutex::default(),
         });
-        entries.insert(entry.name.clone(), Arc::downgrade(&entry));
+        slot.insert(Registration {
+            hash,
+            name: entry.name.clone(),
+            entry: Arc::downgrade(&entry),
+        });
         entry
     }
 }
@@ -265,11 +286,9 @@ impl Drop for LockEntry {
     fn drop(&mut self) {
         let mut entries = self.table.entries.lock_unpoisoned();
         // A new entry may have replaced this one already.
-        if entries
-            .get(&self.name)
-            .is_some_and(|entry| entry.strong_count() == 0)
-        {
-            entries.remove(&self.name);
+        let is_own = |known: &Registration| ptr::eq(known.entry.as_ptr(), self);
+        if let Ok(known) = entries.find_entry(self.hash, is_own) {
+            known.remove();
         }
     }
 }

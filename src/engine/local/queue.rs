@@ -13,6 +13,7 @@
 
 use std::future::poll_fn;
 use std::mem;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -188,14 +189,15 @@ impl Turn {
             *self.membership.queue.ticket.lock_unpoisoned() = Weak::new();
             new_hold()
         });
-        // Boxed to keep the future of a local handoff small.
-        let mut acquire = Box::pin(hold.acquire(wait));
-        let front_polls = &self.membership.queue.front_polls;
-        let token = poll_fn(move |cx| {
-            front_polls.fetch_add(1, Relaxed);
-            acquire.as_mut().poll(cx)
-        })
-        .await?;
+        let token = {
+            let mut acquire = pin!(hold.acquire(wait));
+            let front_polls = &self.membership.queue.front_polls;
+            poll_fn(|cx| {
+                front_polls.fetch_add(1, Relaxed);
+                acquire.as_mut().poll(cx)
+            })
+            .await?
+        };
         Ok(token.inspect(|_| self.publish_ticket()))
     }
 

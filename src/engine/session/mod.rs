@@ -10,18 +10,15 @@ pub mod standby;
 pub mod ticket;
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, UNIX_EPOCH};
-use std::{future, mem};
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
-use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep};
 
 use self::exit::Exit;
@@ -31,7 +28,7 @@ use self::standby::Standby;
 use self::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::{
-    Backend, BackendError, Capabilities, Kind, Reply, Request, Result, TicketTags,
+    Backend, BackendError, Capabilities, Kind, PendingReply, Request, Result, TicketTags,
 };
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
@@ -42,8 +39,6 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How long a hold runs on its handoff lease. Shorter holds need no renewal.
 const EARLY_RENEWAL_DELAY: Duration = Duration::from_millis(10);
-
-pub type ReplyFuture<'a> = BoxFuture<'a, Result<Reply>>;
 
 pub struct SessionConfig {
     /// The unique prefix of this client's tickets.
@@ -84,6 +79,8 @@ pub struct Session {
     exit: Exit,
     pub(in crate::engine) failures: FailureLog,
     last_sequence: AtomicU64,
+    /// Saves an allocation for each ticket.
+    ticket_id_buffer: Mutex<String>,
     pub(in crate::engine) started: Instant,
     is_closed: AtomicBool,
     is_runtime_gone: AtomicBool,
@@ -97,6 +94,7 @@ impl Session {
     ) -> Self {
         Self {
             shortest_lease: watch::Sender::new(config.lease),
+            ticket_id_buffer: Mutex::default(),
             backend,
             config,
             runtime: Handle::current(),
@@ -152,21 +150,18 @@ impl Session {
         with_timers(pin!(attempts)).await
     }
 
-    /// Sends an acquiring request immediately, unless the client is closed.
-    pub(in crate::engine) fn send<'a>(
+    /// Runs `submit`, which sends an acquiring request, unless the client is closed.
+    pub(in crate::engine) fn send(
         &self,
-        mut call: ReplyFuture<'a>,
-    ) -> Result<ReplyFuture<'a>, LockError> {
+        submit: impl FnOnce(Arc<dyn Backend>) -> PendingReply,
+    ) -> Result<PendingReply, LockError> {
         // Holding the registry keeps the request ahead of the releases of a concurrent `close`.
         let _tickets = self.tickets.lock_unpoisoned();
         self.ensure_open()?;
         if let Err(error) = self.ensure_connected() {
-            return Ok(Box::pin(future::ready(Err(error))));
+            return Ok(PendingReply::Ready(Err(error)));
         }
-        Ok(match unconstrained(&mut call).now_or_never() {
-            Some(reply) => Box::pin(future::ready(reply)),
-            None => call,
-        })
+        Ok(submit(self.backend.clone()))
     }
 
     /// Creates and registers a ticket. Nothing is sent yet.
@@ -201,13 +196,20 @@ impl Session {
         let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
         self.last_sequence.fetch_max(micros, Relaxed);
         let sequence = self.last_sequence.fetch_add(1, Relaxed) + 1;
-        let alphabet = self.backend.ticket_alphabet();
-        let request = request_for(tags.ticket(&self.config.client_id, sequence, alphabet));
+        let request = request_for(self.ticket_id(tags, sequence));
         let ticket = Arc::new(Ticket::new(request, sequence, self.backend.clock()));
         self.tickets
             .lock_unpoisoned()
             .insert(sequence, ticket.clone());
         ticket
+    }
+
+    fn ticket_id(&self, tags: &TicketTags, sequence: u64) -> Arc<str> {
+        let alphabet = self.backend.ticket_alphabet();
+        let mut buffer = self.ticket_id_buffer.lock_unpoisoned();
+        buffer.clear();
+        tags.write_ticket(&self.config.client_id, sequence, alphabet, &mut buffer);
+        buffer.as_str().into()
     }
 
     pub(in crate::engine) fn schedule_early_renewal(&self, ticket: &Arc<Ticket>) {

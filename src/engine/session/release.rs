@@ -1,5 +1,6 @@
 //! Releases that survive cancellation and outages.
 
+use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,14 +8,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ticket::Ticket;
 use super::{RETRY_DELAY, Session};
 use crate::error::{LossReason, Lost};
-use crate::protocol::{BackendError, MAX_LEASE, Operation, Reply};
+use crate::protocol::{BackendError, MAX_LEASE, Operation, PendingReply, Reply, Result};
 use crate::runtime::{enter_durable_timers, is_thread_exiting, with_timers};
 
 /// A refusal usually lasts until an operator acts, so its retries slow down to this interval.
@@ -23,14 +24,21 @@ const MAX_REFUSED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A release that has been sent. If dropped, it continues in the background.
 ///
 /// Resolves to [`Lost`] if the backend replies that the ticket did not hold the lock.
-pub struct PendingRelease {
-    session: Arc<Session>,
-    progress: Progress,
-}
+pub struct PendingRelease(Progress);
 
 enum Progress {
-    Running(BoxFuture<'static, Result<(), Lost>>),
+    Running(Attempts),
     Done(Result<(), Lost>),
+}
+
+/// Waits for the reply to a release, and unregisters its ticket.
+struct Attempts {
+    session: Arc<Session>,
+    ticket: Arc<Ticket>,
+    was_held: bool,
+    reply: PendingReply,
+    /// `reply` is that of [`retry`].
+    is_retrying: bool,
 }
 
 impl Session {
@@ -46,37 +54,30 @@ impl Session {
                 // Nothing was sent, so there is nothing to release.
                 self.unregister(ticket);
             }
-            return PendingRelease {
-                session: self.clone(),
-                progress: Progress::Done(Ok(())),
-            };
+            return PendingRelease(Progress::Done(Ok(())));
         }
-        let (session, ticket) = (self.clone(), ticket.clone());
-        let mut release = unconstrained(async move {
-            let outcome = release_with_retry(&session, &ticket).await;
-            if outcome.is_err() && was_held {
-                ticket.report_loss(LossReason::Forgotten);
-            }
-            session.unregister(&ticket);
-            outcome
-        })
-        .boxed();
-
-        // Poll once, so that the release precedes the caller's next request.
-        let outcome = if is_thread_exiting() {
-            None
+        let backend = self.backend.clone();
+        let reply = if is_thread_exiting() {
+            let request = ticket.request.clone();
+            PendingReply::Call(
+                async move { backend.call(Operation::Release, &request).await }.boxed(),
+            )
         } else {
             let _timers = enter_durable_timers(&self.runtime);
-            (&mut release).now_or_never()
+            backend.submit(Operation::Release, &ticket.request)
         };
-        let progress = match outcome {
-            Some(outcome) => Progress::Done(outcome),
-            None => Progress::Running(release),
-        };
-        PendingRelease {
+        let mut attempts = Attempts {
             session: self.clone(),
-            progress,
-        }
+            ticket: ticket.clone(),
+            was_held,
+            reply,
+            is_retrying: false,
+        };
+        let is_answered = matches!(attempts.reply, PendingReply::Ready(_));
+        let outcome = is_answered
+            .then(|| (&mut attempts).now_or_never())
+            .flatten();
+        PendingRelease(outcome.map_or(Progress::Running(attempts), Progress::Done))
     }
 
     /// Releases a cache's read hold if a writer is waiting for it.
@@ -122,19 +123,41 @@ impl Session {
     }
 }
 
-/// Retries until the backend replies, or the hold must have expired.
+impl Future for Attempts {
+    type Output = Result<(), Lost>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context) -> Poll<Self::Output> {
+        let this = &mut *self;
+        let _timers = matches!(this.reply, PendingReply::Call(_))
+            .then(|| enter_durable_timers(&this.session.runtime));
+        let reply = ready!(unconstrained(&mut this.reply).poll_unpin(cx));
+        if !this.is_retrying
+            && let Err(error) = reply
+        {
+            let retries = retry(this.session.clone(), this.ticket.clone(), error);
+            (this.reply, this.is_retrying) = (PendingReply::Call(retries.boxed()), true);
+            return self.poll(cx);
+        }
+        // `NotHeld` proves a loss only if no other release, such as that of `close`, can have
+        // overtaken this one. For the same reason, the replies to retries prove nothing.
+        let is_lost = matches!(reply, Ok(Reply::NotHeld))
+            && !this.is_retrying
+            && this.ticket.releases_sent.load(Relaxed) == 1;
+        if is_lost && this.was_held {
+            this.ticket.report_loss(LossReason::Forgotten);
+        }
+        this.session.unregister(&this.ticket);
+        Poll::Ready(if is_lost { Err(Lost) } else { Ok(()) })
+    }
+}
+
+/// Repeats a failed release until the backend replies, or the hold must have expired.
 ///
 /// Even a refusal is retried if a task has used the hold: the alternative is to block all other
 /// clients, and an unknown error from a proxy may be temporary.
-async fn release_with_retry(session: &Session, ticket: &Ticket) -> Result<(), Lost> {
+async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) -> Result<Reply> {
     let started = Instant::now();
-    let send = || session.backend.call(Operation::Release, &ticket.request);
-    let mut reply = send().await;
-    // `NotHeld` proves a loss only if no other release, such as that of `close`, can have overtaken
-    // this one. For the same reason, the replies to retries prove nothing.
-    if reply == Ok(Reply::NotHeld) && ticket.releases_sent.load(Relaxed) == 1 {
-        return Err(Lost);
-    }
+    let mut reply = Err(error);
     let lifetime = if ticket.keep_requested.load(Relaxed) {
         MAX_LEASE
     } else {
@@ -143,12 +166,12 @@ async fn release_with_retry(session: &Session, ticket: &Ticket) -> Result<(), Lo
     let was_used = ticket.last_token.load(Relaxed) > 0;
     let patience = lifetime.min(session.config.unavailable_after);
     let (mut delay, mut has_warned) = (RETRY_DELAY, ticket.serves_cache());
-    while let Err(error) = reply {
+    while let Err(error) = &reply {
         let is_refused = matches!(error, BackendError::Permanent(_));
         let elapsed = started.elapsed();
         if was_used && !has_warned && (is_refused || elapsed >= patience) {
             has_warned = true;
-            (session.failures).release_failed(&ticket.request.lock, &error);
+            (session.failures).release_failed(&ticket.request.lock, error);
         }
         if elapsed >= lifetime || (is_refused && !was_used) {
             break;
@@ -159,36 +182,33 @@ async fn release_with_retry(session: &Session, ticket: &Ticket) -> Result<(), Lo
         } else {
             RETRY_DELAY
         };
-        reply = send().await;
+        reply = session
+            .backend
+            .call(Operation::Release, &ticket.request)
+            .await;
     }
-    Ok(())
+    reply
 }
 
 impl Future for PendingRelease {
     type Output = Result<(), Lost>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context) -> Poll<Self::Output> {
-        let Self { session, progress } = &mut *self;
-        match progress {
-            Progress::Done(outcome) => Poll::Ready(*outcome),
+        let outcome = match &mut self.0 {
+            Progress::Done(outcome) => *outcome,
             // No reply will arrive, and there is no evidence of a loss.
-            Progress::Running(_) if session.is_runtime_gone() => Poll::Ready(Ok(())),
-            Progress::Running(release) => {
-                let _timers = enter_durable_timers(&session.runtime);
-                let outcome = ready!(release.poll_unpin(cx));
-                *progress = Progress::Done(outcome);
-                Poll::Ready(outcome)
-            }
-        }
+            Progress::Running(attempts) if attempts.session.is_runtime_gone() => Ok(()),
+            Progress::Running(attempts) => ready!(attempts.poll_unpin(cx)),
+        };
+        self.0 = Progress::Done(outcome);
+        Poll::Ready(outcome)
     }
 }
 
 impl Drop for PendingRelease {
     fn drop(&mut self) {
-        if let Progress::Running(release) =
-            std::mem::replace(&mut self.progress, Progress::Done(Ok(())))
-        {
-            self.session.runtime.spawn(release);
+        if let Progress::Running(attempts) = mem::replace(&mut self.0, Progress::Done(Ok(()))) {
+            attempts.session.runtime.clone().spawn(attempts);
         }
     }
 }
@@ -201,9 +221,7 @@ mod tests {
     use super::*;
     use crate::engine::SessionConfig;
     use crate::engine::session::renewal::apply_renewal;
-    use crate::protocol::{
-        Backend, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request, Result,
-    };
+    use crate::protocol::{Backend, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request};
 
     /// Delays the first release, as a reconnect does, so that a second one overtakes it.
     #[derive(Default)]

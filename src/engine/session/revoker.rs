@@ -200,7 +200,8 @@ async fn has_ended(session: &Arc<Session>, volume: &str) -> bool {
     let probe = session.register_with(&TicketTags::default(), |id| {
         Request::new(volume.into(), id, Kind::Read, 1, lease)
     });
-    let reply = match session.send(session.backend.call(Operation::TryAcquire, &probe.request)) {
+    let reply = match session.send(|backend| backend.submit(Operation::TryAcquire, &probe.request))
+    {
         Ok(reply) => reply.await.ok(),
         Err(_) => None,
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use smallvec::smallvec;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, sleep};
@@ -220,9 +221,9 @@ async fn execute(executor: Arc<Executor>, mut batch: Vec<QueuedRequest>) -> Outc
         // The engine retries each request that is still wanted, and the retries are not batched.
         Err(BackendError::Permanent(message)) if batch.len() > 1 => {
             let error = BackendError::Transient(message);
-            (vec![Err(error); batch.len()], Outcome::BatchRejected)
+            (smallvec![Err(error); batch.len()], Outcome::BatchRejected)
         }
-        Err(error) => (vec![Err(error); batch.len()], Outcome::Other),
+        Err(error) => (smallvec![Err(error); batch.len()], Outcome::Other),
     };
     for (queued, reply) in batch.into_iter().zip(replies) {
         // First, so that the caller's next request can find itself alone.

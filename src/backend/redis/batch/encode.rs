@@ -3,37 +3,10 @@
 //! This file imports only `protocol`, because the simulation includes it by path.
 
 use std::collections::HashSet;
-use std::fmt::{Display, Write};
 
-use crate::protocol::{Operation, Request, codec};
+use crate::protocol::{Operation, Request, Strings, codec};
 
 const GROUP_SEPARATOR: &str = "";
-
-/// A list of strings in one buffer, which saves an allocation per argument.
-pub struct Arguments {
-    text: String,
-    ends: Vec<usize>,
-}
-
-impl Arguments {
-    fn with_capacity(count: usize) -> Self {
-        Self {
-            text: String::with_capacity(64 * count),
-            ends: Vec::with_capacity(count),
-        }
-    }
-
-    fn push(&mut self, argument: impl Display) {
-        write!(self.text, "{argument}").expect("writing to a string cannot fail");
-        self.ends.push(self.text.len());
-    }
-
-    pub fn to_vec(&self) -> Vec<&str> {
-        let mut start = 0;
-        let slice = |&end| &self.text[std::mem::replace(&mut start, end)..end];
-        self.ends.iter().map(slice).collect()
-    }
-}
 
 /// One request of a batch.
 #[derive(Clone, Copy)]
@@ -57,12 +30,11 @@ impl Item<'_> {
     }
 }
 
-/// Returns `ARGV`. Consecutive requests that differ only in lock and ticket form a group.
-pub fn arguments(items: &[Item]) -> Arguments {
-    let mut arguments = Arguments::with_capacity(items.len() + 3);
+/// Appends `ARGV`. Consecutive requests that differ only in lock and ticket form a group.
+pub fn write_arguments<'a>(items: impl IntoIterator<Item = Item<'a>>, arguments: &mut Strings) {
     let mut group = None;
     for item in items {
-        if group.is_some_and(|first| item.can_join_group_of(first)) {
+        if (group.as_ref()).is_some_and(|first| item.can_join_group_of(first)) {
             arguments.push(&item.request.ticket);
             continue;
         }
@@ -71,10 +43,9 @@ pub fn arguments(items: &[Item]) -> Arguments {
         }
         arguments.push(item.operation);
         arguments.push(&item.request.ticket);
-        arguments.push(codec::encode_request(item.request));
-        arguments.push(item.token_floor);
+        arguments.push_with(|text| codec::encode_request(item.request, text));
+        arguments.push_integer(item.token_floor);
     }
-    arguments
 }
 
 /// Moves acquires to the front of a batch, but never past another request on the same lock.

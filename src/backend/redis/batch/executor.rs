@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
+use smallvec::SmallVec;
+
 use super::encode::{self, Item};
+use crate::backend::policy::ConnectionPolicy;
 use crate::backend::redis::connection::UNREPLICATED;
 use crate::backend::redis::error::{classify, error_code, explain_foreign_data};
 use crate::backend::redis::keys::{Keys, hash_slot};
@@ -12,8 +15,13 @@ use crate::backend::redis::router::Router;
 use crate::backend::redis::scripts::{self, Route, ScriptCall};
 use crate::backend::redis::token_scale::TokenScale;
 use crate::protocol::{
-    BackendError, Operation, Reply, Request, Result, TOKENS_PER_GRANT, TokenHint, codec,
+    BackendError, Operation, Reply, Request, Result, Strings, TOKENS_PER_GRANT, TokenHint, codec,
 };
+
+/// Enough for the keys and the ticket, with typical names.
+const BYTES_PER_REQUEST: usize = 192;
+
+pub type Replies = SmallVec<[Result<Reply>; 1]>;
 
 /// An operation of the lock script.
 #[derive(Clone, Copy)]
@@ -48,6 +56,7 @@ pub struct Executor {
     pub token_floor: Arc<AtomicI64>,
     pub token_scale: TokenScale,
     pub polling: Polling,
+    pub policy: ConnectionPolicy,
 }
 
 impl Executor {
@@ -65,54 +74,60 @@ impl Executor {
     }
 
     /// Sends at least one request on the first poll. The outer error is that of the whole call.
-    pub(super) async fn run(
-        &self,
-        requests: &[(LockCommand, &Request)],
-    ) -> Result<Vec<Result<Reply>>> {
+    pub(super) async fn run(&self, requests: &[(LockCommand, &Request)]) -> Result<Replies> {
         let client_floor = self.token_floor.load(Relaxed);
-        let mut keys = Vec::with_capacity(2 * requests.len());
-        let mut items = Vec::with_capacity(requests.len());
-        for &(command, request) in requests {
-            let hint = request.token_hint;
-            let uses_hint = command.extends_hold() || matches!(hint, Some(TokenHint::Match(_)));
-            keys.extend(self.keys.lock_and_queue(&request.lock));
-            items.push(Item {
-                operation: command.wire_name(request),
-                request,
-                token_floor: if uses_hint {
-                    codec::encode_token_hint(hint.map(|hint| self.token_scale.to_stored(hint)))
-                } else {
-                    client_floor
-                },
-            });
-        }
-        let arguments = encode::arguments(&items);
-        let arguments = arguments.to_vec();
-        let route = match requests {
-            [(command, _)] if command.extends_hold() => Route::FollowFirstKey,
-            _ => Route::Main,
-        };
-        let call =
-            ScriptCall::new(self.polling.select(&scripts::LOCK), &keys, &arguments).via(route);
-        let lines = self.router.eval(&keys[0], call).await;
-        let lines = lines.map_err(|cause| explain_foreign_data(cause, &keys))?;
+        let call = self.encode(requests, client_floor);
+        let lines = self.router.eval(&call).await;
+        let lines = lines.map_err(|cause| explain_foreign_data(cause, call.keys()))?;
 
         let expected = match requests[0].0 {
             LockCommand::Apply(_) => requests.len(),
             LockCommand::AcquireAll => 1,
         };
         if lines.len() != expected {
-            return Err(codec::unexpected_reply(&lines.join(", ")));
+            return Err(codec::unexpected_reply(&lines.to_vec().join(", ")));
         }
-        let decode = |index: usize| self.decode(&lines[index], requests[index].0, items[index]);
-        Ok((0..expected).map(decode).collect())
+        let decode = |(line, &(command, request)): (&str, _)| {
+            self.decode(line, command, self.item(command, request, client_floor))
+        };
+        Ok(lines.iter().zip(requests).map(decode).collect())
+    }
+
+    fn encode(&self, requests: &[(LockCommand, &Request)], client_floor: i64) -> ScriptCall {
+        let count = requests.len();
+        let buffer = Strings::with_capacity(3 * count + 6, (count + 1) * BYTES_PER_REQUEST);
+        let mut call = ScriptCall::start(self.polling.select(&scripts::LOCK), 2 * count, buffer);
+        for (_, request) in requests {
+            (self.keys).write_lock_and_queue(&request.lock, &mut call.command);
+        }
+        let item = |&(command, request)| self.item(command, request, client_floor);
+        encode::write_arguments(requests.iter().map(item), &mut call.command);
+        if matches!(requests, [(command, _)] if command.extends_hold()) {
+            call.route = Route::FollowFirstKey;
+        }
+        call
+    }
+
+    fn item<'a>(&self, command: LockCommand, request: &'a Request, client_floor: i64) -> Item<'a> {
+        let hint = request.token_hint;
+        let uses_hint = command.extends_hold() || matches!(hint, Some(TokenHint::Match(_)));
+        Item {
+            operation: command.wire_name(request),
+            request,
+            token_floor: if uses_hint {
+                codec::encode_token_hint(hint.map(|hint| self.token_scale.to_stored(hint)))
+            } else {
+                client_floor
+            },
+        }
     }
 
     fn decode(&self, line: &str, command: LockCommand, item: Item) -> Result<Reply> {
         let Request { lock, lease, .. } = item.request;
         if let Some(text) = line.strip_prefix("error ") {
             let keys = self.keys.lock_and_queue(lock);
-            return Err(explain_foreign_data(self.request_error(text), &keys));
+            let keys = keys.iter().map(String::as_str);
+            return Err(explain_foreign_data(self.request_error(text), keys));
         }
         if let Some(reason) = line.strip_prefix(UNREPLICATED) {
             return Err(BackendError::transient(reason));
@@ -124,6 +139,11 @@ impl Executor {
             )));
         }
         let mut reply = codec::decode_reply(line, *lease)?;
+        let operation = match command {
+            LockCommand::Apply(operation) => operation,
+            LockCommand::AcquireAll => Operation::TryAcquire,
+        };
+        self.policy.observe(operation, item.request);
         if let Reply::Granted(grant) = &mut reply {
             // A token that came from the floor does not raise it. Otherwise a client that locks
             // many names would run ahead of the server's clock.

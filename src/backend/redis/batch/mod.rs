@@ -9,7 +9,7 @@
 //! * Nothing is sent twice, and each request has its own reply or error.
 //! * The number of calls in flight is unlimited, so a slow link stays full.
 //!
-//! Start with [`Batcher::call`]. `executor` makes a call, in the format of `encode`.
+//! Start with [`Batcher::submit`]. `executor` makes a call, in the format of `encode`.
 
 mod dispatcher;
 mod encode;
@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 use self::dispatcher::{Dispatcher, Job, QueuedRequest};
 pub use self::executor::{Executor, LockCommand};
-use crate::protocol::{BackendError, Operation, Reply, Request, Result};
+use crate::protocol::{BackendError, Operation, PendingReply, Reply, Request, Result};
 use crate::runtime;
 
 /// How long a caller on another runtime waits for the dispatcher, whose own runtime may be blocked.
@@ -81,26 +81,34 @@ impl Batcher {
         }
     }
 
-    /// Executes a request, in one script call with any concurrent ones.
-    pub async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+    /// Sends a request, in one script call with any concurrent ones.
+    pub fn submit(&self, operation: Operation, request: &Request) -> PendingReply {
         let outstanding = Outstanding::new(&self.outstanding);
+        let request = request.clone();
         // A batch of one would only add latency, which delays every handoff of a fair lock.
         let is_second = outstanding.ahead == 1 && self.dispatched.load(Acquire) == 0;
-        if is_second || self.sends_directly(&outstanding, request) {
-            let requests = [(LockCommand::Apply(operation), request)];
-            // Boxed to keep the future of a batched request small.
-            return Box::pin(self.executor.run(&requests)).await?.remove(0);
+        if is_second || self.sends_directly(&outstanding, &request) {
+            let executor = self.executor.clone();
+            return PendingReply::start(async move {
+                let _outstanding = outstanding;
+                let requests = [(LockCommand::Apply(operation), &request)];
+                executor.run(&requests).await?.remove(0)
+            });
         }
         let (reply_to, reply) = oneshot::channel();
         // A failure drops the job, which closes `reply`.
         let _ = self.jobs.send(Job::Request(QueuedRequest {
             operation,
-            request: request.clone(),
+            request,
             reply_to,
             outstanding,
             dispatched: Outstanding::new(&self.dispatched),
         }));
-        self.receive(reply).await
+        if self.is_on_foreign_runtime() {
+            PendingReply::start(receive(reply, FOREIGN_RUNTIME_TIMEOUT))
+        } else {
+            PendingReply::Channel(reply)
+        }
     }
 
     /// Executes a command on several locks in a script call of its own, after all earlier requests.
@@ -124,7 +132,7 @@ impl Batcher {
                 return Err(super::connection::not_connected());
             }
             let requests: Vec<_> = requests.iter().map(|request| (command, request)).collect();
-            executor.run(&requests).await
+            Ok(executor.run(&requests).await?.into_vec())
         };
         if is_direct {
             call.await
@@ -156,20 +164,24 @@ impl Batcher {
             let _ = reply_to.send(call.await);
         }));
         let _ = self.jobs.send(job);
-        self.receive(reply).await
+        let limit = if self.is_on_foreign_runtime() {
+            FOREIGN_RUNTIME_TIMEOUT
+        } else {
+            Duration::MAX
+        };
+        receive(reply, limit).await
     }
 
-    async fn receive<T>(&self, reply: oneshot::Receiver<Result<T>>) -> Result<T> {
-        let is_foreign = Handle::try_current().is_ok_and(|current| current.id() != self.runtime);
-        let reply = if is_foreign {
-            Box::pin(timeout(FOREIGN_RUNTIME_TIMEOUT, reply))
-                .await
-                .map_err(|_| BackendError::transient("request timed out"))?
-        } else {
-            reply.await
-        };
-        reply.map_err(|_| BackendError::transient("the runtime has shut down"))?
+    fn is_on_foreign_runtime(&self) -> bool {
+        Handle::try_current().is_ok_and(|current| current.id() != self.runtime)
     }
+}
+
+async fn receive<T>(reply: oneshot::Receiver<Result<T>>, limit: Duration) -> Result<T> {
+    timeout(limit, reply)
+        .await
+        .map_err(|_| BackendError::transient("request timed out"))?
+        .map_err(|_| BackendError::transient("the runtime has shut down"))?
 }
 
 impl Drop for Batcher {

@@ -19,6 +19,7 @@ use ::fred::error::Error;
 use ::fred::interfaces::{
     AuthInterface, ClientLike, EventInterface, MetricsInterface, PubsubInterface,
 };
+use ::fred::types::Resp3Frame;
 use ::fred::types::config::{self, Config, ConnectionConfig, PerformanceConfig, TcpConfig};
 use ::fred::types::{ClusterHash, ConnectHandle, CustomCommand, RespVersion, Value};
 use futures_util::FutureExt;
@@ -33,6 +34,7 @@ use crate::backend::credentials::Credentials;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::Endpoint;
+use crate::protocol::Strings;
 use crate::runtime;
 
 /// How many unread messages are buffered. An overflow is handled like a lost connection.
@@ -140,7 +142,7 @@ impl Driver {
         pipeline.last::<Value>().await.map(drop)
     }
 
-    pub async fn send(&self, command: &[&str]) -> Result<Vec<String>, String> {
+    pub async fn send(&self, command: &Strings) -> Result<Strings, String> {
         self.commands.submitted.fetch_add(1, Relaxed);
         // Not `select!`, which would not send the command once the task's budget is exhausted.
         let abandoned = pin!(self.commands.abandoned.notified());
@@ -150,26 +152,25 @@ impl Driver {
         }
     }
 
-    async fn dispatch(&self, command: &[&str]) -> Result<Vec<String>, String> {
-        let (name, args) = (command[0], &command[1..]);
+    async fn dispatch(&self, command: &Strings) -> Result<Strings, String> {
+        let name = command.get(0).unwrap_or_default();
         if name.ends_with("SUBSCRIBE") {
-            Box::pin(self.send_tracked_change(name, args)).await?;
-            return Ok(Vec::new());
+            let channels: Vec<_> = command.iter().skip(1).collect();
+            Box::pin(self.send_tracked_change(name, &channels)).await?;
+            return Ok(Strings::default());
         }
-        let command = CustomCommand::new(name, ClusterHash::Random, false);
+        let custom = match name {
+            "EVALSHA" => CustomCommand::new_static("EVALSHA", ClusterHash::Random, false),
+            _ => CustomCommand::new(name, ClusterHash::Random, false),
+        };
         // Slices of one buffer save two allocations per argument.
-        let mut buffer = Bytes::from(args.concat());
-        let args: Vec<_> = args
-            .iter()
-            .map(|arg| Value::Bytes(buffer.split_to(arg.len())))
-            .collect();
-        let reply = self.client.custom(command, args).await;
+        let mut buffer = Bytes::copy_from_slice(&command.concat().as_bytes()[name.len()..]);
+        let slice = |arg: &str| Value::Bytes(buffer.split_to(arg.len()));
+        let args: Vec<_> = command.iter().skip(1).map(slice).collect();
+        let reply = self.client.custom_raw(custom, args).await;
         self.confirm_earlier_changes().await?;
-        let reply: Value = reply.map_err(error_text)?;
-        let mut lines = Vec::new();
-        for value in reply.into_array() {
-            flatten(value, &mut lines);
-        }
+        let mut lines = Strings::default();
+        flatten(reply.map_err(error_text)?, &mut lines)?;
         Ok(lines)
     }
 
@@ -343,15 +344,33 @@ fn target(settings: &ServerConfig, endpoint: &Endpoint) -> config::ServerConfig 
     config::ServerConfig::Centralized { server }
 }
 
-fn flatten(value: Value, lines: &mut Vec<String>) {
-    match value {
-        Value::Array(values) => values.into_iter().for_each(|value| flatten(value, lines)),
-        Value::String(text) => lines.push(str::to_owned(&text)),
-        value => {
-            let bytes = value.into_owned_bytes().unwrap_or_default();
-            lines.push(String::from_utf8_lossy(&bytes).into_owned());
+fn flatten(frame: Resp3Frame, lines: &mut Strings) -> Result<(), String> {
+    match frame {
+        Resp3Frame::BlobString { data, .. }
+        | Resp3Frame::SimpleString { data, .. }
+        | Resp3Frame::VerbatimString { data, .. } => lines.push_bytes(&data),
+        Resp3Frame::Array { data, .. } => {
+            for frame in data {
+                flatten(frame, lines)?;
+            }
         }
+        Resp3Frame::Map { data, .. } => {
+            for (key, value) in data {
+                flatten(key, lines)?;
+                flatten(value, lines)?;
+            }
+        }
+        Resp3Frame::Set { data, .. } => {
+            for frame in data {
+                flatten(frame, lines)?;
+            }
+        }
+        Resp3Frame::SimpleError { data, .. } => return Err(data.to_string()),
+        Resp3Frame::BlobError { data, .. } => return Err(String::from_utf8_lossy(&data).into()),
+        Resp3Frame::Number { data, .. } => lines.push_integer(data),
+        _ => lines.push(""),
     }
+    Ok(())
 }
 
 fn error_text(error: Error) -> String {

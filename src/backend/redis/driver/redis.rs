@@ -21,6 +21,7 @@ use crate::backend::credentials::Credentials;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
+use crate::protocol::Strings;
 use crate::runtime;
 
 /// How many commands can wait to be written.
@@ -95,7 +96,7 @@ impl Driver {
             };
             if !channels.is_empty() {
                 let subscribe = [&[subscribe_command(channels)], channels].concat();
-                driver.send(&subscribe).await?;
+                driver.send(&subscribe.iter().collect()).await?;
             }
             Ok((driver, subscription))
         };
@@ -104,25 +105,28 @@ impl Driver {
             .map_err(|_| "connection timed out".to_owned())?
     }
 
-    pub async fn send(&self, command: &[&str]) -> Result<Vec<String>, String> {
+    pub async fn send(&self, command: &Strings) -> Result<Strings, String> {
         // Unconstrained, or tokio could make a busy task yield before the command is queued.
         let value = unconstrained(self.dispatch(command)).await;
-        let mut reply = Vec::new();
+        let mut reply = Strings::default();
         flatten(value.map_err(error_text)?, &mut reply)?;
         Ok(reply)
     }
 
-    async fn dispatch(&self, command: &[&str]) -> Result<Value, RedisError> {
+    async fn dispatch(&self, command: &Strings) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
-        match command {
+        let channels = || command.iter().skip(1).collect::<Vec<_>>();
+        match command.get(0).unwrap_or_default() {
             // These get one reply per channel, which only the dedicated methods expect.
-            ["SUBSCRIBE", channels @ ..] => Box::pin(connection.subscribe(channels)).await?,
-            ["PSUBSCRIBE", channels @ ..] => Box::pin(connection.psubscribe(channels)).await?,
-            ["UNSUBSCRIBE", channels @ ..] => Box::pin(connection.unsubscribe(channels)).await?,
+            "SUBSCRIBE" => Box::pin(connection.subscribe(channels())).await?,
+            "PSUBSCRIBE" => Box::pin(connection.psubscribe(channels())).await?,
+            "UNSUBSCRIBE" => Box::pin(connection.unsubscribe(channels())).await?,
             _ => {
-                let size = command.iter().map(|arg| arg.len()).sum();
-                let mut packed = Cmd::with_capacity(command.len(), size);
-                return connection.send_packed_command(packed.arg(command)).await;
+                let mut packed = Cmd::with_capacity(command.len(), command.concat().len());
+                for argument in command.iter() {
+                    packed.arg(argument);
+                }
+                return connection.send_packed_command(&packed).await;
             }
         }
         Ok(Value::Okay)
@@ -196,7 +200,7 @@ fn connection_info(
     info
 }
 
-fn flatten(value: Value, reply: &mut Vec<String>) -> Result<(), String> {
+fn flatten(value: Value, reply: &mut Strings) -> Result<(), String> {
     match value {
         Value::Array(values) | Value::Set(values) => {
             for value in values {
@@ -209,12 +213,12 @@ fn flatten(value: Value, reply: &mut Vec<String>) -> Result<(), String> {
                 flatten(value, reply)?;
             }
         }
-        Value::SimpleString(text) | Value::VerbatimString { text, .. } => reply.push(text),
-        Value::BulkString(bytes) => reply.push(String::from_utf8_lossy(&bytes).into_owned()),
-        Value::Int(number) => reply.push(number.to_string()),
-        Value::Okay => reply.push("OK".to_owned()),
+        Value::SimpleString(text) | Value::VerbatimString { text, .. } => reply.push(&text),
+        Value::BulkString(bytes) => reply.push_bytes(&bytes),
+        Value::Int(number) => reply.push_integer(number),
+        Value::Okay => reply.push("OK"),
         Value::ServerError(error) => return Err(error_text(error.into())),
-        _ => reply.push(String::new()),
+        _ => reply.push(""),
     }
     Ok(())
 }

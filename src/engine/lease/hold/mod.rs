@@ -22,7 +22,7 @@ pub use wait::{PositionCallback, Wait};
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
 use crate::error::{LockError, Lost};
-use crate::protocol::Reply;
+use crate::protocol::{PendingReply, Reply};
 
 pub struct Hold {
     pub(in crate::engine) session: Arc<Session>,
@@ -63,10 +63,10 @@ impl Hold {
             .iter()
             .map(|hold| hold.ticket.request.clone())
             .collect();
-        match session
-            .send(session.backend.try_acquire_all(&requests))?
-            .await
-        {
+        let reply = session.send(|backend| {
+            PendingReply::start(async move { backend.try_acquire_all(&requests).await })
+        })?;
+        match reply.await {
             Ok(Reply::Granted(grant)) => {
                 let tokens = holds.iter_mut().map(|hold| {
                     hold.ticket.on_granted(grant, sent_at);

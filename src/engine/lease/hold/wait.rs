@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Hold;
 use crate::engine::lease::waiters::{MIN_OUTAGE, Waiters};
-use crate::engine::session::{RETRY_DELAY, ReplyFuture};
+use crate::engine::session::RETRY_DELAY;
 use crate::error::LockError;
-use crate::protocol::{BackendError, Operation, Reply, Request, Result};
+use crate::protocol::{BackendError, Operation, PendingReply, Reply, Request, Result};
 
 /// Receives a waiter's queue position.
 pub type PositionCallback = dyn Fn(u64) + Send + Sync;
@@ -41,7 +41,7 @@ impl<'a> Wait<'a> {
 }
 
 pub(super) struct InFlight {
-    reply: ReplyFuture<'static>,
+    reply: PendingReply,
     sent_at: Instant,
     /// The runtime that owns the request's timers.
     runtime: runtime::Id,
@@ -62,7 +62,8 @@ impl Hold {
             .min(session.config.unavailable_after);
         let mut last_position = 0;
         let mut counted = None;
-        let may_queue = wait.deadline > Instant::now();
+        let mut attempted_at = Instant::now();
+        let may_queue = wait.deadline > attempted_at;
         let mut session_woken = pin!(session.wake_waiters.notified());
         let mut is_queued = may_queue && self.can_resume_waiting(wait.deadline);
         loop {
@@ -85,8 +86,10 @@ impl Hold {
                 .ensure_outage_within(wait.started, outage_limit)?;
             session_woken.set(session.wake_waiters.notified());
 
-            let attempted_at = Instant::now();
             let is_first_request = !mem::replace(&mut self.has_sent_request, true);
+            if !is_first_request {
+                attempted_at = Instant::now();
+            }
             // A ticket that may already be queued must keep its position.
             let operation = if may_queue || !is_first_request {
                 Operation::Acquire
@@ -140,7 +143,7 @@ impl Hold {
                     if attempted_at > wait.deadline {
                         outage_limit = outage_limit.min(MIN_OUTAGE);
                     }
-                    sleep(RETRY_DELAY).await;
+                    Box::pin(sleep(RETRY_DELAY)).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -158,21 +161,16 @@ impl Hold {
 
     /// Sends a request, unless a cancelled task left one in flight that can still be trusted.
     fn send(&mut self, operation: Operation, deadline: Instant) -> Result<(), LockError> {
-        let ticket = self.ticket.clone();
         let runtime = Handle::current().id();
-        self.in_flight().take_if(|request| {
-            request.runtime != runtime || ticket.is_unconfirmed_since(request.sent_at)
-        });
-        if self.in_flight().is_none() {
-            let backend = self.session.backend.clone();
-            let sent_at = ticket.now();
+        let trusted_since = (self.in_flight().as_ref())
+            .and_then(|request| (request.runtime == runtime).then_some(request.sent_at));
+        if trusted_since.is_none_or(|sent_at| self.ticket.is_unconfirmed_since(sent_at)) {
+            *self.in_flight() = None;
+            let sent_at = self.ticket.now();
             let adjusted = self.prepare_request(deadline);
             self.queued_at = None;
-            let reply = self.session.send(Box::pin(async move {
-                backend
-                    .call(operation, adjusted.as_deref().unwrap_or(&ticket.request))
-                    .await
-            }))?;
+            let request = adjusted.as_deref().unwrap_or(&self.ticket.request);
+            let reply = (self.session).send(|backend| backend.submit(operation, request))?;
             *self.in_flight() = Some(InFlight {
                 reply,
                 sent_at,
@@ -189,7 +187,7 @@ impl Hold {
             .as_mut()
             .expect("`send` precedes `receive`");
         let sent_at = request.sent_at;
-        let reply = request.reply.as_mut().await;
+        let reply = (&mut request.reply).await;
         *self.in_flight() = None;
         match reply {
             Ok(Reply::Granted(grant)) => self.ticket.on_granted(grant, sent_at),

@@ -245,15 +245,14 @@ impl Ticket {
     /// Returns `None` if the lock is not held, could expire before the watchdog renews it, or has
     /// not been confirmed recently.
     pub fn begin_use(&self) -> Option<i64> {
-        self.update_silently(|state, now| {
-            let lease = state.lease()?;
-            let token = lease.grant.token;
-            (state.is_recently_confirmed(now)
-                && state.remaining(now) > self.request.handoff_lease() / 3)
-                .then(|| {
-                    state.user = Some(User::current());
-                    token
-                })
+        let mut state = self.state.lock_unpoisoned();
+        let token = state.lease()?.grant.token;
+        let now = self.now();
+        let is_usable = state.is_recently_confirmed(now)
+            && state.remaining(now) > self.request.handoff_lease() / 3;
+        is_usable.then(|| {
+            state.user = Some(User::current());
+            token
         })
     }
 

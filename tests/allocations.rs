@@ -1,0 +1,86 @@
+//! Pins the heap allocations of an uncontended cycle, with a new name each time.
+//!
+//! The counts include the three allocations that format the name. The `redis` driver has higher
+//! limits, because its parser allocates for each reply.
+
+use lockwright::Client;
+use tokio::runtime::Builder;
+use tokio::task::JoinSet;
+
+use self::server::Server;
+
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "support/resp.rs"]
+mod resp;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "support/server.rs"]
+mod server;
+
+const CYCLES: usize = 5120;
+
+#[derive(Clone, Copy)]
+enum Ending {
+    Unlock,
+    Drop,
+}
+
+async fn run_cycles(client: &Client, tasks: usize, ending: Ending) {
+    let run = fastrand::u32(1_000_000_000..);
+    let mut running = JoinSet::new();
+    for task in 0..tasks {
+        let client = client.clone();
+        running.spawn(async move {
+            for cycle in 0..CYCLES / tasks {
+                let guard = client.lock(format!("{run}:{task}:{cycle}")).await.unwrap();
+                match ending {
+                    Ending::Unlock => guard.unlock().await.unwrap(),
+                    Ending::Drop => drop(guard),
+                }
+            }
+        });
+    }
+    running.join_all().await;
+}
+
+/// The counter sees only this thread, on which a current-thread runtime runs the whole client.
+fn assert_allocations(tasks: usize, ending: Ending, [with_fred, with_redis]: [f64; 2]) {
+    let server = Server::start();
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let connect = Client::connect(server.url()).into_future();
+    let client = runtime.block_on(connect).unwrap();
+    let counted =
+        allocation_counter::measure(|| runtime.block_on(run_cycles(&client, tasks, ending)));
+    let per_cycle = |total: u64| total as f64 / CYCLES as f64;
+    let (count, bytes) = (
+        per_cycle(counted.count_total),
+        per_cycle(counted.bytes_total),
+    );
+    println!("{tasks} tasks: {count:.1} allocations and {bytes:.0} bytes per cycle");
+    let limit = if cfg!(feature = "redis") {
+        with_redis
+    } else {
+        with_fred
+    };
+    assert!(
+        count <= limit,
+        "{count:.1} allocations per cycle, expected at most {limit}"
+    );
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn one_task() {
+    assert_allocations(1, Ending::Unlock, [40.0, 40.0]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn many_tasks() {
+    assert_allocations(256, Ending::Unlock, [14.0, 14.0]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn many_tasks_that_drop_their_guards() {
+    assert_allocations(256, Ending::Drop, [15.0, 15.0]);
+}
