@@ -286,7 +286,7 @@ impl Connect {
     ///
     /// * Another client waits one extra round trip for a retained lock.
     /// * `try_lock` from another client, or through another kind of lock, finds it held.
-    /// * If the process exits without [`Client::close`], others wait for up to one lease.
+    /// * If the process is killed, others wait for up to one lease.
     ///
     /// An idle lock is released after two thirds of a lease. Fair locks and semaphore permits are
     /// never retained. The Redisson backend rejects this option.
