@@ -2,18 +2,30 @@
 
 pub use crate::duration::{EXPECTED as EXPECTED_DURATION, parse as parse_duration};
 pub use crate::locks::Slot;
+pub use crate::protocol::volume::PREFIX as VOLUME_PREFIX;
 pub use crate::protocol::{Check, Feature};
 pub use crate::url::clean as clean_url;
 
 use super::{Client, Connect};
-use crate::error::LockError;
+use crate::error::{ConnectError, LockError};
 use crate::locks::Guard;
+use crate::protocol::volume::CoveredHold;
 use crate::protocol::{Operation, Reply};
 
 /// Makes a refused connection an error at once, instead of retrying it.
 pub fn fail_fast(mut connect: Connect) -> Connect {
     connect.fails_fast = true;
     connect
+}
+
+/// Returns the namespace that `url` selects, which can be empty.
+pub fn namespace(url: &str) -> Result<String, ConnectError> {
+    Client::connect(url).resolved_namespace()
+}
+
+/// Returns the name of the cache whose entry `ticket` guards.
+pub fn cache_name<'a>(lock: &'a str, ticket: &str) -> Option<&'a str> {
+    Some(CoveredHold::parse(lock, ticket)?.cache)
 }
 
 pub fn lease(client: &Client) -> std::time::Duration {

@@ -378,6 +378,11 @@ impl Connect {
         Ok(client)
     }
 
+    #[cfg(feature = "cli")]
+    pub(super) fn resolved_namespace(self) -> Result<String, ConnectError> {
+        Ok(self.resolve()?.backend.namespace)
+    }
+
     fn required_feature(&self) -> Option<Feature> {
         (self.idle_policy == IdlePolicy::Retain).then_some(Feature::ContentionEvents)
     }

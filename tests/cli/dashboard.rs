@@ -415,3 +415,46 @@ async fn read_only_page_shows_escaped_names_and_cannot_release() -> Result {
     browser.close().await?;
     Ok(guard.unlock().await?)
 }
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn shows_nested_runs_caches_kept_holds_and_labels() -> Result {
+    let fixture = Fixture::new().await?;
+    let dashboard = Dashboard::start(&fixture.server.url()).await?;
+    let client = Client::connect(fixture.server.url()).name("web").await?;
+    let cache = client.cache::<u32>("prices", 5000);
+    for key in 0..5000 {
+        let load = async { Ok::<_, lockwright::LockError>(key) };
+        cache.get(&key.to_string(), load).await?;
+    }
+    let nightly = fixture.client.lock("nightly").await?;
+    nightly.keep_for(Duration::from_secs(3600)).await?;
+    let _guard = client.lock("invoice").label(MARKUP_NAME).await?;
+    let _runs = fixture.start_deadlock().await?;
+
+    let browser = dashboard.open("/#/prices:42").await?;
+    browser.wait_for("#verdict", "Deadlock").await?;
+    for text in ["5,000 cached keys · web", "(kept)", MARKUP_NAME] {
+        browser.wait_for("#list", text).await?;
+    }
+    browser.wait_for("#holds", "5,000 keys").await?;
+    for condition in [
+        "document.querySelectorAll('#list .row').length === 5",
+        "document.querySelector('#holds button').hidden",
+        "!document.images.length && !/NaN|undefined/.test(document.body.innerText)",
+    ] {
+        assert_eq!(browser.evaluate(condition).await?, true, "{condition}");
+    }
+    browser.close().await?;
+
+    let overview = request(dashboard.port, "GET /overview", JSON, "").await?;
+    assert!(overview.body.len() < 10_000, "{}", overview.body.len());
+    let all = request(dashboard.port, "GET /locks", JSON, "").await?;
+    let all: Value = serde_json::from_str(&all.body)?;
+    assert!(all["locks"].as_array().is_some_and(|it| it.len() > 5000));
+    assert_eq!(
+        all["deadlocks"][0]["cycle"].as_array().map(Vec::len),
+        Some(2)
+    );
+    Ok(())
+}

@@ -179,3 +179,25 @@ async fn passes_with_the_acl_rules_that_the_error_suggests() -> Result {
     }
     Ok(())
 }
+
+/// Retrying would take the hour that the URL allows.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn does_not_retry_a_refused_connection() -> Result {
+    let (fixture, socket) = (Fixture::new().await?, crate::harness::closed_port()?);
+    let schemes = [
+        ("redis", "", true),
+        ("redis-cluster", "", true),
+        ("redis-sentinel", "/group", true),
+        ("postgres", "/db", cfg!(feature = "postgres")),
+        ("mysql", "/db", cfg!(feature = "mysql")),
+        ("etcd", "", cfg!(feature = "etcd")),
+        ("zookeeper", "", cfg!(feature = "zookeeper")),
+    ];
+    for (scheme, path, _) in schemes.into_iter().filter(|(.., is_built)| *is_built) {
+        let url = format!("{scheme}://{}{path}", socket.local_addr()?);
+        let args = format!("doctor --url {url}?unavailable_after=1h");
+        fixture.run(&args).await?.assert_error(125, "refused");
+    }
+    Ok(())
+}

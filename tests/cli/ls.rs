@@ -1,18 +1,23 @@
 //! `lockwright ls`.
 
+use lockwright::LockError;
+use serde_json::Value;
+
 use crate::Result;
+use crate::clients::wait_for_waiters;
 use crate::harness::Fixture;
 use crate::harness::terminal::{CTRL_C, Terminal};
+use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn fails_if_no_lock_matches() -> Result {
     let fixture = Fixture::new().await?;
     let _guard = fixture.client.lock("a").await?;
-    fixture
-        .run("ls order:*")
-        .await?
-        .assert_error(1, r#"no active lock matches "order:*""#);
+    fixture.run("ls order:*").await?.assert_error(
+        1,
+        r#"no active lock matches "order:*" in namespace "lockwright""#,
+    );
     fixture
         .run("ls order:* --json")
         .await?
@@ -29,4 +34,84 @@ async fn watch_works_in_a_terminal_of_unknown_size() -> Result {
     terminal.wait_for("holds").await?;
     terminal.press(CTRL_C).await?;
     terminal.wait_for("code 130").await
+}
+
+async fn list(fixture: &Fixture, pattern: &str) -> Result<Value> {
+    let outcome = fixture.run(&format!("ls {pattern} --json")).await?;
+    Ok(serde_json::from_str(&outcome.stdout)?)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn reports_a_deadlock_of_nested_runs() -> Result {
+    let fixture = Fixture::new().await?;
+    let _runs = fixture.start_deadlock().await?;
+    with_timeout("the deadlock", async {
+        // The cycle leads through a lock that does not match.
+        while list(&fixture, "order:*").await?[0]["status"] != "deadlock" {}
+        anyhow::Ok(())
+    })
+    .await?;
+    (fixture.run("ls").await?.assert_code(0))
+        .assert_stdout("STATUS")
+        .assert_stdout(r#"holds "order:7" and waits for "stock:9""#)
+        .assert_stdout(r#"holds "stock:9" and waits for "order:7""#);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn tells_a_killed_holder_from_one_with_a_short_lease() -> Result {
+    let fixture = Fixture::new().await?;
+    let _alive = fixture.client.lock("alive").await?;
+    let killed = "run --lease 20s killed -- echo ready; sleep 1000";
+    let killed = fixture.start(killed).await?;
+    for name in ["alive", "killed"] {
+        tokio::spawn(fixture.client.fair_lock(name).lock());
+        wait_for_waiters(&fixture.client, name, 1).await;
+    }
+    killed.signal("KILL");
+    with_timeout("the diagnosis", async {
+        loop {
+            let locks = list(&fixture, "* --lease 20s").await?;
+            assert_eq!(locks[0]["status"], Value::Null);
+            if locks[1]["status"] == "unresponsive" {
+                return Ok(());
+            }
+            tokio::time::sleep(500 * crate::MILLI).await;
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn groups_cache_entries_but_lists_each_in_json() -> Result {
+    let fixture = Fixture::new().await?;
+    let cache = fixture.client.cache::<u32>("eu:prices", 200);
+    let mut readers = Vec::new();
+    for key in 0..120 {
+        let load = async { Ok::<_, LockError>(key) };
+        cache.get(&key.to_string(), load).await?;
+        readers.push(fixture.client.rw_lock(format!("old:{key}")).read().await?);
+    }
+    let _guard = fixture.client.lock("job").label("<b>\u{1b}").await?;
+
+    let outcome = fixture.run("ls").await?;
+    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    let lines: Vec<_> = outcome.stdout.lines().map(words).collect();
+    assert!(
+        lines[1].starts_with(r#"job web-3 "<b>\u{1b}" holds"#),
+        "{lines:?}"
+    );
+    let groups = [
+        "eu:prices:* web-3 caches 120 keys",
+        "old:* web-3 reads 120 keys",
+    ];
+    assert_eq!(lines[2..], groups);
+
+    let locks = list(&fixture, "eu:*").await?;
+    assert_eq!(locks.as_array().map(Vec::len), Some(120));
+    assert_eq!(locks[0]["cache"], "eu:prices");
+    Ok(())
 }

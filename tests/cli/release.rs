@@ -27,8 +27,8 @@ async fn terminates_the_holders_command() -> Result {
     fixture
         .run("release a --yes")
         .await?
-        .assert_code(0)
-        .assert_stdout("holds");
+        .assert_stdout("holds")
+        .assert_error(0, r#"released lock "a""#);
     holder.wait().await?.assert_error(123, "force-released");
     wait_until_no_locks(&fixture.client).await;
     Ok(())

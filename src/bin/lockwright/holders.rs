@@ -25,19 +25,28 @@ pub async fn revoke(client: &Client, name: &str, tickets: &[String]) -> Result<b
     Ok(!lock.holders.is_empty())
 }
 
+pub fn is_kept(ticket: &TicketInfo) -> bool {
+    ticket.client.ends_with(KEPT_SUFFIX)
+}
+
 /// Returns the printable client name, without the random suffix of its ID.
 pub fn client_name(ticket: &TicketInfo) -> String {
-    let id = ticket
-        .client
-        .strip_suffix(KEPT_SUFFIX)
-        .unwrap_or(&ticket.client);
+    name_in(&ticket.client)
+}
+
+/// Like [`client_name`], for a client ID.
+pub fn name_in(id: &str) -> String {
+    let id = id.strip_suffix(KEPT_SUFFIX).unwrap_or(id);
     escape_controls(id.rsplit_once('-').map_or(id, |(name, _)| name))
 }
 
-/// Returns the printable client name with the owner or task, such as `web-3, task 17`.
+/// Returns the printable client name with the label and the owner or task, such as `web-3, task 17`.
 pub fn describe(ticket: &TicketInfo) -> String {
-    let name = client_name(ticket);
-    if ticket.client.ends_with(KEPT_SUFFIX) {
+    let mut name = client_name(ticket);
+    if let Some(label) = &ticket.label {
+        name = format!("{name} \"{}\"", escape_controls(label));
+    }
+    if is_kept(ticket) {
         format!("{name}, kept")
     } else if let Some(owner) = &ticket.owner {
         // The full ID would allow re-entering the lock. `Debug` shows only a prefix.

@@ -1,21 +1,24 @@
 //! `lockwright ls`: lists holders and waiters.
 
+use std::collections::{HashMap, HashSet};
 use std::io::stdout;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use lockwright::Client;
+use lockwright::{Client, LockError, cli_support};
 use rustix::termios::tcgetwinsize;
 use tokio::time::sleep;
 
+use crate::analysis::{self, Analysis, Analyzer, Status};
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, CLEAR_SCREEN, Format, WRAP_OFF, WRAP_ON};
 use crate::table;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// List locks with their holders and waiters
 ///
-/// Exits with 1 if no lock matches.
+/// Reports deadlocks, unresponsive holders and stalled queues. Exits with 1 if no lock matches.
 #[derive(clap::Args)]
 pub struct Ls {
     /// Show only locks whose names match, such as 'order:*'
@@ -29,29 +32,79 @@ pub struct Ls {
 impl Ls {
     pub async fn execute(self, url: &str, format: Format) -> Result<exit::Code> {
         let client = Client::connect(url).await?;
+        let analyzer = &mut Analyzer::default();
         if self.watch {
             loop {
-                self.refresh(&client, format).await?;
+                self.refresh(&client, analyzer, format).await?;
                 sleep(REFRESH_INTERVAL).await;
             }
         }
-        let locks = client.inspect(&self.pattern).await?;
-        if locks.is_empty() && format == Format::Text {
-            let message = format!("no active lock matches {:?}", self.pattern);
+        let analysis = self.scan_until_conclusive(&client, analyzer).await?;
+        if analysis.reports.is_empty() && format == Format::Text {
+            let place = match cli_support::namespace(url)?.as_str() {
+                "" => "the empty namespace".to_owned(),
+                namespace => format!("namespace {namespace:?}"),
+            };
+            let message = format!("no active lock matches {:?} in {place}", self.pattern);
             return Err(CliError::new(exit::FAILURE, message));
         }
-        table::print(&locks, format);
-        Ok(if locks.is_empty() {
+        table::print(&analysis, format);
+        Ok(if analysis.reports.is_empty() {
             exit::FAILURE
         } else {
             exit::SUCCESS
         })
     }
 
+    async fn scan(&self, client: &Client, analyzer: &mut Analyzer) -> Result<Analysis, LockError> {
+        let mut locks = client.inspect(&self.pattern).await?;
+        let names: HashSet<_> = locks.iter().map(|lock| lock.name.clone()).collect();
+        // A cycle can lead through locks that do not match, if the ACL allows reading them.
+        if self.pattern != "*" && locks.iter().any(|lock| !lock.waiters.is_empty()) {
+            let others = client.inspect("*").await.unwrap_or_default();
+            locks.extend(others.into_iter().filter(|it| !names.contains(&it.name)));
+        }
+        let mut analysis = analyzer.analyze(locks, SystemTime::now());
+        (analysis.reports).retain(|report| names.contains(&report.lock.name));
+        (analysis.deadlocks).retain(|it| it.cycle.iter().any(|step| names.contains(&step.holds)));
+        Ok(analysis)
+    }
+
+    /// Watches each suspect holder until it renews, leaves or proves unresponsive. That takes at
+    /// most half of its remaining lease.
+    async fn scan_until_conclusive(
+        &self,
+        client: &Client,
+        analyzer: &mut Analyzer,
+    ) -> Result<Analysis, LockError> {
+        let mut analysis = self.scan(client, analyzer).await?;
+        let usual_lease = cli_support::lease(client);
+        let mut suspects: HashMap<_, _> =
+            analysis::suspects(&analysis.reports, usual_lease, SystemTime::now())
+                .map(|holder| (holder.ticket.clone(), holder.left))
+                .collect();
+        while !suspects.is_empty() {
+            sleep(CONFIRMATION_INTERVAL).await;
+            analysis = self.scan(client, analyzer).await?;
+            suspects = (analysis.reports.iter())
+                .filter(|report| matches!(report.status, None | Some(Status::Stalled)))
+                .flat_map(|report| &report.lock.holders)
+                .filter(|it| suspects.get(&it.ticket).is_some_and(|left| it.left < *left))
+                .map(|holder| (holder.ticket.clone(), holder.left))
+                .collect();
+        }
+        Ok(analysis)
+    }
+
     /// Redraws a terminal, where backend errors are displayed, or appends to a pipe, where they
     /// are fatal.
-    async fn refresh(&self, client: &Client, format: Format) -> Result<()> {
-        let locks = client.inspect(&self.pattern).await;
+    async fn refresh(
+        &self,
+        client: &Client,
+        analyzer: &mut Analyzer,
+        format: Format,
+    ) -> Result<()> {
+        let locks = self.scan(client, analyzer).await;
         match tcgetwinsize(stdout()) {
             // A terminal of unknown size reports 0 rows.
             Ok(size) if size.ws_row > 0 && format == Format::Text => {

@@ -11,13 +11,16 @@ use clap::{CommandFactory, Parser, Subcommand};
 use exit::Result;
 use output::Format;
 
+mod analysis;
 mod backend;
+mod caches;
 mod dashboard;
 mod doctor;
 mod duration;
 mod exit;
 mod generate;
 mod holders;
+mod lineage;
 mod ls;
 mod output;
 mod release;

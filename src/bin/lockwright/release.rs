@@ -1,9 +1,11 @@
 //! `lockwright release`: force-releases a lock after confirmation.
 
-use std::io::{IsTerminal, stderr, stdin};
+use std::io::{IsTerminal, stdin};
+use std::time::SystemTime;
 
 use lockwright::Client;
 
+use crate::analysis::Analyzer;
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, Format};
 use crate::{holders, table};
@@ -31,7 +33,11 @@ impl Release {
             .await?
             .filter(|lock| !lock.holders.is_empty())
             .ok_or_else(|| not_released("is not held"))?;
-        table::print(std::slice::from_ref(&lock), format);
+        let analysis = Analyzer::default().analyze(vec![lock.clone()], SystemTime::now());
+        match format {
+            Format::Text => output::stdout(&table::render_lock(&analysis.reports[0])),
+            Format::Json => output::json(&analysis.reports),
+        }
         if !self.yes && !confirm()? {
             return Err(not_released("was not released: cancelled"));
         }
@@ -44,9 +50,7 @@ impl Release {
         if !holders::revoke(&client, name, &tickets).await? {
             return Err(not_released("was already released by the listed holders"));
         }
-        if stderr().is_terminal() {
-            output::report(&format!("released lock {name:?}"));
-        }
+        output::report(&format!("released lock {name:?}"));
         Ok(exit::SUCCESS)
     }
 }

@@ -1,28 +1,43 @@
 //! The table of holders and waiters that `ls` and `release` print.
 
-use lockwright::{LockInfo, TicketInfo};
+use lockwright::TicketInfo;
 
+use crate::analysis::{Analysis, Deadlock, Report, Status};
+use crate::caches::{self, Group};
 use crate::output::{self, Format};
 use crate::{duration, holders};
 
-const HEADER: [&str; 5] = ["LOCK", "CLIENT", "STATE", "DURATION", "LEASE"];
+const HEADER: [&str; 6] = ["LOCK", "CLIENT", "STATE", "DURATION", "LEASE", "STATUS"];
 
 type Row = [String; HEADER.len()];
 
-pub fn print(locks: &[LockInfo], format: Format) {
+pub fn print(analysis: &Analysis, format: Format) {
     match format {
-        Format::Text => output::stdout(&render(locks)),
-        Format::Json => output::json(locks),
+        Format::Text => output::stdout(&render(analysis)),
+        Format::Json => output::json(&analysis.reports),
     }
 }
 
-/// Renders one row per holder and waiter.
-pub fn render(locks: &[LockInfo]) -> String {
-    let mut rows = vec![HEADER.map(str::to_owned)];
-    for lock in locks {
-        rows.extend(lock.holders.iter().map(|holder| row(lock, holder, "holds")));
-        rows.extend(lock.waiters.iter().map(|waiter| row(lock, waiter, "waits")));
+/// Renders one row per holder, waiter and cache, and then explains each deadlock.
+pub fn render(analysis: &Analysis) -> String {
+    let grouped = caches::group(&analysis.reports);
+    let rows = grouped.locks.iter().flat_map(|report| lock_rows(report));
+    let table = align(rows.chain(grouped.groups.iter().map(group_row)));
+    table + &analysis.deadlocks.iter().map(explain).collect::<String>()
+}
+
+pub fn render_lock(report: &Report) -> String {
+    align(lock_rows(report))
+}
+
+fn align(rows: impl Iterator<Item = Row>) -> String {
+    let mut rows: Vec<_> = rows.collect();
+    let mut header = HEADER.map(str::to_owned);
+    if rows.iter().all(|[.., status]| status.is_empty()) {
+        let [.., status] = &mut header;
+        status.clear();
     }
+    rows.insert(0, header);
 
     let mut widths = [0; HEADER.len()];
     for row in &rows {
@@ -40,13 +55,37 @@ pub fn render(locks: &[LockInfo]) -> String {
     rows.iter().map(align).collect()
 }
 
-fn row(lock: &LockInfo, ticket: &TicketInfo, state: &str) -> Row {
-    let state = if ticket.is_read {
+fn lock_rows(report: &Report) -> impl Iterator<Item = Row> {
+    let holds = report
+        .lock
+        .holders
+        .iter()
+        .map(|it| row(report, it, "holds"));
+    holds.chain(
+        report
+            .lock
+            .waiters
+            .iter()
+            .map(|it| row(report, it, "waits")),
+    )
+}
+
+fn row(report: &Report, ticket: &TicketInfo, state: &str) -> Row {
+    let lock = &report.lock;
+    let state = if caches::cache_of(lock, ticket).is_some() {
+        format!("{state} (cache)")
+    } else if ticket.is_read {
         format!("{state} (read)")
     } else if lock.permits == 1 {
         state.to_owned()
     } else {
         format!("{state} {} of {}", ticket.permits, lock.permits)
+    };
+    let status = match report.status {
+        Some(Status::Deadlock) => "deadlock",
+        Some(Status::Unresponsive) => "holder unresponsive",
+        Some(Status::Stalled) => "stalled",
+        None => "",
     };
     [
         output::escape_controls(&lock.name),
@@ -54,5 +93,36 @@ fn row(lock: &LockInfo, ticket: &TicketInfo, state: &str) -> Row {
         state,
         duration::format(ticket.since.elapsed().unwrap_or_default()),
         ticket.left.map(duration::format).unwrap_or_default(),
+        status.to_owned(),
     ]
+}
+
+fn group_row(group: &Group) -> Row {
+    let clients = match Vec::from_iter(group.clients.keys())[..] {
+        [only] => holders::name_in(only),
+        ref several => format!("{} clients", several.len()),
+    };
+    let verb = if group.is_cache { "caches" } else { "reads" };
+    let noun = if group.keys == 1 { "key" } else { "keys" };
+    [
+        output::escape_controls(group.name) + ":*",
+        clients,
+        format!("{verb} {} {noun}", group.keys),
+        String::new(),
+        String::new(),
+        String::new(),
+    ]
+}
+
+fn explain(deadlock: &Deadlock) -> String {
+    let mut text = "\nDeadlock:\n".to_owned();
+    for step in &deadlock.cycle {
+        let (holder, holds) = (holders::describe(&step.holder), &step.holds);
+        let line = format!(
+            "  {holder} holds {holds:?} and waits for {:?}",
+            step.waits_for
+        );
+        text += &(output::escape_controls(&line) + "\n");
+    }
+    text
 }

@@ -66,6 +66,21 @@ impl Fixture {
     pub async fn start(&self, args: &str) -> Result<Running> {
         Running::start(&mut self.command(args)).await
     }
+
+    /// Starts two runs whose nested runs wait for each other's locks.
+    pub async fn start_deadlock(&self) -> Result<[Running; 2]> {
+        let start = async |own: &str, other: &str| {
+            let script = format!(
+                "echo ready; until '{PROGRAM}' ls {other} >/dev/null 2>&1; do sleep 0.1; done; \
+                 '{PROGRAM}' run {other} -- true"
+            );
+            self.start(&format!("run {own} -- {script}")).await
+        };
+        Ok([
+            start("order:7", "stock:9").await?,
+            start("stock:9", "order:7").await?,
+        ])
+    }
 }
 
 #[derive(Debug)]

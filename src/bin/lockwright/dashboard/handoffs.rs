@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use lockwright::Client;
 use serde::{Serialize, Serializer};
 
+use super::trend::Trend;
 use crate::output;
 
 const BUCKET_SECONDS: u64 = 10;
@@ -33,6 +34,12 @@ impl Serialize for Bucket {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         (self.mean_wait_ms.round() as u64, self.count).serialize(serializer)
     }
+}
+
+/// Returns the direction of the wait time and of the handoff rate.
+pub fn trends(buckets: &[Bucket]) -> [Trend; 2] {
+    let trend = |value: fn(&Bucket) -> f64| Trend::of(&Vec::from_iter(buckets.iter().map(value)));
+    [trend(|it| it.mean_wait_ms), trend(|it| it.count.into())]
 }
 
 impl HandoffHistory {

@@ -1,8 +1,8 @@
 //! `lockwright dashboard`: a live web view of holders, waiters and deadlocks.
 //!
 //! Every request passes [`access`]. The backend is scanned by a single [`poller`], however many
-//! browsers are open. Deadlock detection runs in the browser, in `assets/app.js`. Start reading at
-//! [`routes`].
+//! browsers are open. The page, `assets/app.js`, only presents the server's analysis. Start reading
+//! at [`routes`].
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,6 +23,7 @@ mod access;
 mod handoffs;
 mod poller;
 mod routes;
+mod trend;
 
 /// Shorter than the library's default, so that the page shows an outage promptly.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(2);

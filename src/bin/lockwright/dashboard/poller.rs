@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use lockwright::{Client, LockError, LockInfo};
+use lockwright::{Client, LockError};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::analysis::{Analysis, Analyzer};
 
 /// The snapshot is discarded after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,7 +21,7 @@ const FIRST_SCAN_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Clone)]
 pub struct Snapshot {
-    pub locks: Result<Vec<LockInfo>, LockError>,
+    pub analysis: Result<Arc<Analysis>, LockError>,
     pub taken_at: SystemTime,
 }
 
@@ -49,6 +51,7 @@ impl Poller {
 }
 
 async fn poll(client: Client, demand: Arc<Notify>, latest: watch::Sender<Option<Snapshot>>) {
+    let mut analyzer = Analyzer::default();
     loop {
         if timeout(IDLE_TIMEOUT, demand.notified()).await.is_err() {
             latest.send_replace(None);
@@ -60,10 +63,9 @@ async fn poll(client: Client, demand: Arc<Notify>, latest: watch::Sender<Option<
             Ok(_) => MIN_PAUSE.max(PAUSE_FACTOR * started.elapsed()),
             Err(_) => MIN_PAUSE,
         };
-        latest.send_replace(Some(Snapshot {
-            locks,
-            taken_at: SystemTime::now(),
-        }));
+        let taken_at = SystemTime::now();
+        let analysis = locks.map(|locks| Arc::new(analyzer.analyze(locks, taken_at)));
+        latest.send_replace(Some(Snapshot { analysis, taken_at }));
         sleep(pause).await;
     }
 }

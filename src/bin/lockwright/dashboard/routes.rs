@@ -8,13 +8,16 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use lockwright::{Client, LockError, LockInfo};
+use lockwright::{Client, LockError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::access;
-use super::handoffs::{Bucket, HandoffHistory};
+use super::handoffs::{self, Bucket, HandoffHistory};
 use super::poller::Poller;
+use super::trend::Trend;
+use crate::analysis::{Deadlock, Report};
+use crate::caches::{self, Group, Grouped};
 use crate::holders;
 
 pub struct AppState {
@@ -28,7 +31,8 @@ pub struct AppState {
 pub fn router(state: AppState) -> Router {
     Router::new()
         .route("/", get(Html(page())))
-        .route("/locks", get(list_locks))
+        .route("/locks", get(|State(state)| list(state, ungrouped)))
+        .route("/overview", get(|State(state)| list(state, caches::group)))
         .route("/release", post(release))
         .with_state(Arc::new(state))
 }
@@ -41,7 +45,7 @@ fn page() -> String {
 }
 
 #[derive(Serialize)]
-struct LocksResponse {
+struct LocksResponse<'a> {
     /// When the snapshot was taken, in milliseconds since the Unix epoch.
     now: u64,
     /// The age of the snapshot in milliseconds.
@@ -50,24 +54,40 @@ struct LocksResponse {
     read_only: bool,
     #[serde(rename = "past")]
     handoffs: Vec<Bucket>,
-    locks: Vec<LockInfo>,
+    trends: [Trend; 2],
+    locks: Vec<&'a Report>,
+    groups: Vec<Group<'a>>,
+    deadlocks: &'a [Deadlock],
 }
 
-async fn list_locks(State(state): State<Arc<AppState>>) -> Result<Json<LocksResponse>, ApiError> {
+fn ungrouped(reports: &[Report]) -> Grouped<'_> {
+    Grouped {
+        groups: Vec::new(),
+        locks: reports.iter().collect(),
+    }
+}
+
+async fn list(state: Arc<AppState>, group: fn(&[Report]) -> Grouped) -> Result<Response, ApiError> {
     let snapshot = state
         .poller
         .snapshot()
         .await
         .ok_or(ApiError::ScanInProgress)?;
+    let (analysis, handoffs) = (snapshot.analysis?, state.handoffs.recent());
+    let Grouped { groups, locks } = group(&analysis.reports);
     let since_epoch = snapshot.taken_at.duration_since(UNIX_EPOCH);
-    Ok(Json(LocksResponse {
+    let response = LocksResponse {
         now: since_epoch.unwrap_or_default().as_millis() as u64,
         age: snapshot.taken_at.elapsed().unwrap_or_default().as_millis() as u64,
         server: state.backend_label.clone(),
         read_only: state.read_only,
-        handoffs: state.handoffs.recent(),
-        locks: snapshot.locks?,
-    }))
+        trends: handoffs::trends(&handoffs),
+        handoffs,
+        locks,
+        groups,
+        deadlocks: &analysis.deadlocks,
+    };
+    Ok(Json(response).into_response())
 }
 
 #[derive(Deserialize)]

@@ -18,7 +18,7 @@ mod probe;
 mod server;
 
 pub async fn execute(url: &str, format: Format) -> Result<exit::Code> {
-    let holder = Client::connect(url).await?;
+    let holder = cli_support::fail_fast(Client::connect(url)).await?;
     let other = Client::connect(url).await?;
 
     let mut findings = operations::check(&holder, &other).await;

@@ -9,7 +9,7 @@ use lockwright::{Client, Owner};
 use tokio::process::Command;
 
 use crate::exit::Result;
-use crate::holders;
+use crate::{holders, lineage};
 
 const OWNER_VARIABLE: &str = "LOCKWRIGHT_OWNER";
 /// A JSON array with the owners of all enclosing `run` processes.
@@ -35,7 +35,7 @@ impl Ancestors {
         // creates a new owner.
         let given = Owner::from(env::var(OWNER_VARIABLE).unwrap_or_default());
         let own = if owners.contains(&given) {
-            Owner::new()
+            lineage::new_owner_below(&owners)
         } else {
             given
         };

@@ -1,9 +1,10 @@
 'use strict'
-const STILL = 60_000   // a queue behind the same holder for so long is worth a look
-const CIRCLE = 3_000   // a circle counts once it has stood for so long: locks are not all read at one moment
+const NOTABLE = 3_000  // a holder's own wait is shown once it has lasted this long
 const CALM = 3_000     // rows change places no more often than this, and never under the pointer
 const MOST = 200       // so many are listed of a long queue
 const SHORT = 10_000    // shorter waits do not decide the order of the rows
+const STATES = { deadlock: 'dead', unresponsive: 'silent', stalled: 'still' } // the server's statuses as CSS classes
+const TRENDS = { growing: '↗ growing', falling: '↘ falling', steady: '→ steady' }
 const WORDS = { dead: 'Deadlock', silent: 'Holder unresponsive', still: 'Stalled' }
 
 const $ = (what, within = document) => within.querySelector(what)
@@ -29,7 +30,7 @@ function span(ms) {
 
 // ---- What the server said, and what it means ----
 
-let now = 0, locks = new Map, waits = new Map, names = new Map, leases = new Map, circles = [], past = [], heard = 0, lost = '', server = '', age = 0
+let now = 0, locks = new Map, waits = new Map, names = new Map, groups = [], circles = [], past = [], trends = [], heard = 0, lost = '', server = '', age = 0
 let readOnly = false
 const opened = Date.now()
 const normal = new Set(JSON.parse(localStorage.getItem('lockwright normal') ?? '[]'))
@@ -38,6 +39,7 @@ function take(data) {
   // Whole steps of one second: each number on the page then counts on by one, however late an answer comes.
   now = Math.abs(data.now - now - 1000) < 500 ? now + 1000 : data.now
   past = data.past ?? []
+  trends = data.trends
   server = data.server ?? ''
   age = data.age
   readOnly = data.read_only
@@ -50,76 +52,53 @@ function take(data) {
     lock.queue = lock.waiters.map(someone)
     lock.first = Infinity                           // since when the longest wait lasts
     lock.moved = 0                                  // when it was last handed over
-    lock.state = ''
-    for (const hold of lock.holds) {
-      if (hold.since > lock.moved) lock.moved = hold.since
-      if (hold.silent) lock.state = 'silent'
-    }
+    lock.state = lock.status === 'stalled' && normal.has(lock.name) ? '' : STATES[lock.status] ?? ''
+    for (const hold of lock.holds) if (hold.since > lock.moved) lock.moved = hold.since
     for (const wait of lock.queue) {
       if (wait.since < lock.first) lock.first = wait.since
       waits.get(wait.client)?.push(lock) ?? waits.set(wait.client, [lock])
     }
-    if (!lock.state && now - Math.max(lock.first, lock.moved) >= STILL && !normal.has(lock.name)) lock.state = 'still'
   }
-  circles = deadlocks()
-  for (const circle of circles) for (const { lock } of circle) { lock.state = 'dead'; lock.circle = circle }
+  circles = data.deadlocks.map(({ since, cycle }) => Object.assign(cycle.map(step =>
+    ({ client: names.get(identity(step.holder)), lock: locks.get(step.waits_for) })), { since }))
+  for (const circle of circles) for (const { lock } of circle) lock.circle = circle
+  // A group is one row, which has its clients in place of holders.
+  groups = data.groups
+  for (const group of groups) {
+    let name = group.name + ':*'
+    while (locks.has(name)) name += '*'
+    const holds = Object.entries(group.clients).map(([id, keys]) => ({ client: shortName(id), keys }))
+    locks.set(group.row = name, { name, group, holds, queue: [], permits: 1, first: Infinity, state: '' })
+  }
 }
+
+const shortName = client => client.replace(/-[0-9a-f]{16}(\/kept)?$/, '')
+const identity = info => info.owner ?? JSON.stringify([info.client, info.task, info.label])
+const groupOf = name => locks.get(groups.find(group => name.startsWith(group.name + ':'))?.row)
+const keysOf = group => many(group.keys, group.is_cache ? 'cached key' : 'read lock')
+const labelled = one => one.label ? `${one.client} “${one.label}”` : one.client
 
 /// Reads what the server tells of these tickets. Who waits as one, a task or an owner, has one name while it is in sight.
 function reader(tickets) {
-  const oldNames = names, oldLeases = leases
+  const oldNames = names
   names = new Map
-  leases = new Map
   for (const info of tickets) {
-    info.id = info.owner ?? info.client + ' ' + info.task
+    info.id = identity(info)
     names.set(info.id, oldNames.get(info.id))
   }
   const taken = new Set(names.values())
-  return ({ id, ticket, client, task, owner, since, left, permits, is_read: read }) => {
+  return ({ id, ticket, client, task, owner, label, since, left, permits, is_read: read }) => {
     let name = names.get(id)
     if (!name) {
-      const short = client.replace(/-[0-9a-f]{16}(\/kept)?$/, '')
-      name = [short, `${short} #${task ?? owner ?? client.slice(-4)}`].find(name => !taken.has(name)) ?? id
+      const short = shortName(client), base = `${short} #${task ?? owner ?? client.replace('/kept', '').slice(-4)}`
+      name = taken.has(short) ? base : short
+      for (let n = 2; taken.has(name); n++) name = `${base}.${n}`
       names.set(id, name)
       taken.add(name)
     }
-    if (left === null) return { client: name, ticket, since, permits, read } // it waits, or the server has no leases
-    const lease = Math.max(left, oldLeases.get(ticket) ?? 0), kept = client.endsWith('/kept')
-    leases.set(ticket, lease)
-    // A client renews after a third of the lease.
-    return { client: name, ticket, since, until: now + left, permits, read, kept, silent: !kept && left < lease / 2 }
+    // Waiters, and servers without leases, have no `left`.
+    return { client: name, label, ticket, since, until: left === null ? undefined : now + left, permits, read, kept: client.endsWith('/kept') }
   }
-}
-
-/// Circles of clients of whom each waits for a lock that the next one holds.
-function deadlocks() {
-  // Whoever waits for a lock that will be free some day is no part of one: strike them out until none is left.
-  const stuck = new Map(waits)
-  const others = (lock, client) => lock.holds.filter(hold => hold.client !== client)
-  const goes = (lock, client) => {
-    const held = others(lock, client), free = hold => !stuck.has(hold.client)
-    return lock.permits > 1 ? held.length < lock.holds.length || held.some(free) : held.every(free)
-  }
-  for (let before = -1; before !== stuck.size;) {
-    before = stuck.size
-    for (const [client, wanted] of stuck) if (wanted.every(lock => goes(lock, client))) stuck.delete(client)
-  }
-  const found = [], seen = new Set
-  for (let client of stuck.keys()) {
-    const way = []
-    while (client && !seen.has(client)) {
-      seen.add(client)
-      const lock = stuck.get(client).find(lock => !goes(lock, client))
-      way.push({ client, lock })
-      client = others(lock, client).find(hold => stuck.has(hold.client))?.client
-    }
-    const circle = way.slice(way.findIndex(step => step.client === client))
-    if (!client || circle[0]?.client !== client) continue
-    circle.since = Math.max(...circle.map(({ client, lock }) =>
-      Math.max(lock.moved, lock.queue.find(wait => wait.client === client).since)))
-    if (now - circle.since >= CIRCLE) found.push(circle)
-  }
-  return found.sort((a, b) => a.since - b.since)
 }
 
 const count = lock => lock.holds.length
@@ -128,12 +107,14 @@ const used = lock => lock.holds.reduce((sum, hold) => sum + (hold.permits ?? 1),
 
 /// The lock that a holder of `lock` itself waits for, and not just now.
 const beyond = (lock, { client }) => waits.get(client)?.find(other =>
-  other !== lock && other.queue.some(wait => wait.client === client && now - wait.since >= CIRCLE))
+  other !== lock && other.queue.some(wait => wait.client === client && now - wait.since >= NOTABLE))
 
 function holder(lock) {
+  if (lock.group) return `${keysOf(lock.group)} · ${count(lock) > 1 ? many(count(lock), 'client') : lock.holds[0].client}`
   if (lock.permits > 1) return `${used(lock)} of ${lock.permits}`
   if (count(lock) > 1) return many(count(lock), 'reader')
-  return lock.holds[0]?.client ?? 'none'
+  const [hold] = lock.holds
+  return hold ? labelled(hold) + (hold.kept ? ' (kept)' : hold.read ? ' (read)' : '') : 'none'
 }
 
 // ---- The state of the whole, above ----
@@ -149,7 +130,9 @@ function drawTop() {
   const title = lost ? `No response since ${time}`
     : circles.length ? (circles.length > 1 ? `${circles.length} deadlocks` : 'Deadlock')
     : wrong ? `${many(wrong, 'lock')} to check` : 'Nothing is stuck'
-  const totals = locks.size ? `${many(locks.size, 'lock')} held, ${many(clients, 'client')} waiting` : ''
+  const keys = is_cache => groups.reduce((sum, group) => sum + (group.is_cache === is_cache ? group.keys : 0), 0)
+  const totals = locks.size ? `${many(locks.size - groups.length + keys(false), 'lock')} held, ${many(clients, 'client')} waiting` +
+    (keys(true) ? `, ${many(keys(true), 'cached key')}` : '') : ''
   put($('#verdict span'), title)
   icon($('#verdict svg'), worst)
   put($('#brief span'), title)
@@ -182,6 +165,7 @@ function drawTop() {
 
 function story(circle) {
   const names = circle.map(step => step.client)
+  if (names.length === 1) return `${names[0]} waits for a nested run that needs its lock.`
   return names.length === 2 ? `${names[0]} and ${names[1]} wait for each other.` : `${names.length} clients wait for each other in a cycle.`
 }
 
@@ -201,7 +185,7 @@ function drawRing(box, circle) {
     <marker id="tip" viewBox="0 0 8 8" refX="6" refY="4" markerWidth="8" markerHeight="8" markerUnits="userSpaceOnUse" orient="auto"><path d="M0 0l8 4-8 4z"/></marker>` +
     circle.map(({ client, lock }, i) => {
       const turn = start + i * step, gap = 11 / r
-      return `<path marker-end="url(#tip)" d="M${at(turn + gap)}A${r} ${r} 0 0 1 ${at(turn + step - gap)}"/><circle cx="${at(turn)[0]}" cy="${at(turn)[1]}" r="5"/>` +
+      return `<path marker-end="url(#tip)" d="M${at(turn + gap)}A${r} ${r} 0 ${+(n === 1)} 1 ${at(turn + step - gap)}"/><circle cx="${at(turn)[0]}" cy="${at(turn)[1]}" r="5"/>` +
         label(turn, client, 16) + (n > 6 ? '' : `<a href="${link(lock.name)}"><title>${escape(lock.name)}</title>${label(turn + step / 2, lock.name, two ? 36 : 14)}</a>`)
     }).join('') + '</svg>'
 }
@@ -210,13 +194,10 @@ function drawPast(which) {
   const figure = $('#past').children[which], line = $('line', figure)
   const values = past.map(slice => slice[which]), most = Math.max(...values) * 1.1 || 1, from = 60 - values.length
   const say = which ? n => `${(n / 10).toFixed(n < 100 ? 1 : 0)}/s` : n => n < 1000 ? `${n}ms` : n < 60_000 ? `${(n / 1000).toFixed(1)}s` : span(n)
-  const mean = list => list.reduce((sum, n) => sum + n, 0) / list.length
-  const growth = mean(values.slice(-12)) / (mean(values.slice(0, -12)) || Infinity)
-  const trend = growth > 1.4 ? '↗ growing' : growth && growth < .7 ? '↘ falling' : '→ steady'
   const i = figure.at === undefined ? -1 : Math.min(values.length - 1, Math.max(0, figure.at - from))
   put($('b', figure), say(values.at(i)))
-  put($('span', figure), i < 0 ? trend : span((values.length - i) * 10_000 - 10_000).replace('<1s', 'just now').replace(/s$/, 's ago'))
-  $('span', figure).className = i < 0 && !which && growth > 1.4 ? 'silent' : 'soft'
+  put($('span', figure), i < 0 ? TRENDS[trends[which]] : span((values.length - i) * 10_000 - 10_000).replace('<1s', 'just now').replace(/s$/, 's ago'))
+  $('span', figure).className = i < 0 && !which && trends[which] === 'growing' ? 'silent' : 'soft'
   line.toggleAttribute('hidden', i < 0)
   line.setAttribute('transform', `translate(${i + from})`)
   const path = 'M' + values.map((n, i) => `${i + from} ${(40 - 40 * n / most).toFixed(1)}`).join('L')
@@ -233,11 +214,11 @@ const list = $('#list'), find = $('#find'), shown = new Map, spare = []
 let order = [], settled = 0, touched = 0, only = '', sought = '', at = '', made = 0, wrong = ''
 
 const has = name => name.toLowerCase().includes(sought)
-const among = clients => clients.find(one => has(one.client))?.client
+const among = clients => clients.map(labelled).find(has)
 
 function arrange() {
   sought = find.value.trim().toLowerCase()
-  const some = [...locks.values()].filter(lock => (!only || lock.state === only) && (has(lock.name) || among(lock.holds) || among(lock.queue)))
+  const some = [...locks.values()].filter(lock => (!only || lock.state === only) && (has(lock.name) || lock.group && sought.startsWith(lock.group.name.toLowerCase() + ':') || among(lock.holds) || among(lock.queue)))
   // What is wrong, then long waits, the longest first. The rest by name, so that it stays where it is.
   const rank = new Map(some.map(lock => [lock, lock.state ? lock.first - 1e15 : now - lock.first >= SHORT ? lock.first : now - lock.first >= 1000 ? 1e15 : 2e15]))
   order = some.sort((a, b) => rank.get(a) - rank.get(b) || (a.name < b.name ? -1 : 1)).map(lock => lock.name)
@@ -304,12 +285,13 @@ function drawRow(row, name, i, y) {
   put(parts.wait, lock?.queue.length ? span(now - lock.first) : '')
   parts.wait.classList.toggle('soft', !lock || now - lock.first < SHORT)
   put(parts.by, lock ? holder(lock) : 'free')
-  const found = lock && sought && !has(name) && !has(holder(lock)) && (among(lock.holds) ?? among(lock.queue) + ' waits')
+  const waiter = lock && sought && among(lock.queue)
+  const found = lock && sought && !has(name) && !has(holder(lock)) && (among(lock.holds) ?? (waiter && waiter + ' waits'))
   put(parts.then, found ? ` · ${found}` : next ? ` waits for ${next.name}` : '')
-  put(parts.held, hold ? span(now - Math.min(...lock.holds.map(hold => hold.since))) : '')
+  put(parts.held, hold && !lock.group ? span(now - Math.min(...lock.holds.map(hold => hold.since))) : '')
   const [n, held, free, queue] = parts.line.children
   put(n, lock && queued(lock) ? queued(lock).toLocaleString('en') : '')
-  amount(held, lock ? Math.min(20, lock.permits > 1 ? used(lock) : count(lock)) : 0)
+  amount(held, lock && !lock.group ? Math.min(20, lock.permits > 1 ? used(lock) : count(lock)) : 0)
   amount(free, lock?.permits > 1 ? Math.min(20, lock.permits - used(lock)) : 0)
   amount(queue, lock ? Math.min(40, queued(lock)) : 0)
 }
@@ -335,7 +317,7 @@ const panel = $('#lock'), ask = $('#ask')
 const open = () => { try { return decodeURIComponent(location.hash.slice(2)) } catch { return '' } }
 
 function drawLock() {
-  const name = open(), lock = locks.get(name)
+  const lock = locks.get(open()) ?? groupOf(open()), name = lock?.name ?? open()
   panel.hidden = !name
   document.documentElement.classList.toggle('open', !!name)
   if (!name) return
@@ -359,16 +341,16 @@ function drawLock() {
   $('#each').hidden = readOnly || !shared
   $('#each').tickets = lock?.holds.map(hold => hold.ticket)
   $('#holds').className = dense ? 'dense' : ''
-  put(held, !lock?.holds.length ? 'none' : lock.permits > 1 || count(lock) > 1 ? holder(lock) : '')
+  put(held, !lock?.holds.length ? 'none' : lock.group ? keysOf(lock.group) : lock.permits > 1 || count(lock) > 1 ? holder(lock) : '')
   fit($('#holds'), lock?.holds ?? [], () => make('li', '<b class="cut"></b><span></span><button>Release</button><span class="soft"><span></span><a></a></span>'), (row, hold) => {
     const next = beyond(lock, hold), [text, other] = row.children[3].children
-    put(row.children[0], hold.client)
-    put(row.children[1], span(now - hold.since))
+    put(row.children[0], labelled(hold))
+    put(row.children[1], lock.group ? many(hold.keys, 'key') : span(now - hold.since))
     row.children[2].tickets = [hold.ticket]
-    row.children[2].hidden = readOnly || shared
-    row.title = printable(hold.ticket)
+    row.children[2].hidden = readOnly || shared || !!lock.group
+    row.title = printable(hold.ticket ?? '')
     row.children[2].setAttribute('aria-label', `Release ${printable(hold.client)}`)
-    const lease = hold.until && `${hold.kept ? 'kept for' : 'lease'} ${span(hold.until - now)}`
+    const lease = hold.until ? `${hold.kept ? 'kept for' : 'lease'} ${span(hold.until - now)}` : hold.kept && 'kept'
     put(text, [hold.permits > 1 && hold.permits + ' permits', lease, next && 'waits for '].filter(Boolean).join(' · '))
     put(other, next?.name ?? '')
     if (next) other.href = link(next.name); else other.removeAttribute('href')
@@ -377,7 +359,7 @@ function drawLock() {
   const mixed = lock?.holds.concat(lock.queue).some(one => one.read)
   fit($('#queue'), lock?.queue.slice(0, MOST) ?? [], () => make('li', '<span class="soft"></span><span class="cut"></span><span class="soft"></span><span></span>'), (row, wait, i) => {
     put(row.children[0], String(i + 1))
-    put(row.children[1], wait.client)
+    put(row.children[1], labelled(wait))
     put(row.children[2], mixed ? (wait.read ? 'reads' : 'writes') : '')
     put(row.children[3], span(now - wait.since))
   })
@@ -489,7 +471,7 @@ async function look() {
   let data
   next = 0
   try {
-    const answer = await fetch('locks' + location.search, { cache: 'no-store', signal: AbortSignal.timeout(5000) })
+    const answer = await fetch('overview' + location.search, { cache: 'no-store', signal: AbortSignal.timeout(5000) })
     if (answer.status === 401) return location.reload() // another start has another token
     const said = await answer.json()
     if (!answer.ok) throw Error(said.error)
