@@ -38,7 +38,15 @@ fn start_runtime(thread_name: &str) -> Runtime {
 
 /// Returns the process-wide runtime that runs no application task.
 pub(crate) fn background() -> &'static Handle {
-    let runtime = BACKGROUND_RUNTIME.get_or_init(|| start_runtime("lockwright-io"));
+    let start = || start_runtime("lockwright-io");
+    let runtime = BACKGROUND_RUNTIME.get_or_init(|| {
+        // A guard in a thread-local variable can get here when tokio's context is gone.
+        if is_thread_exiting() {
+            let helper = std::thread::spawn(start).join();
+            return helper.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        }
+        start()
+    });
     runtime.handle()
 }
 
