@@ -1,4 +1,6 @@
 //! The keyed cache beside a read lock plus a Redis `GET`, and the cost of deep re-entry.
+//!
+//! `--cache fleet` measures the server's cost instead, and `--cache idle` does so for ten minutes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -10,9 +12,12 @@ use lockwright::{Cache, Client, Owner};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
 
-use crate::report::median;
 use crate::support::server::Server;
+use crate::workload::median;
 use crate::{ROUNDS, Result};
+
+mod fleet;
+mod hits;
 
 const KEYS: usize = 10_000;
 const CLIENTS: usize = 4;
@@ -40,6 +45,15 @@ enum ReadPath {
 
 #[tokio::main]
 pub async fn run() -> Result {
+    match std::env::args().nth(2).as_deref() {
+        None => one_process().await,
+        Some("fleet") => fleet::fill_and_write(KEYS).await,
+        Some("idle") => fleet::idle(KEYS).await,
+        Some(other) => anyhow::bail!("unknown workload {other:?}: expected fleet or idle"),
+    }
+}
+
+async fn one_process() -> Result {
     let server = Server::start();
     let keys: Arc<[_]> = (0..KEYS)
         .map(|n| Key {
@@ -54,6 +68,8 @@ pub async fn run() -> Result {
         "{} bytes per entry",
         (resident_bytes()? - empty) / (CLIENTS * KEYS)
     );
+
+    hits::run(&processes[0].client).await?;
 
     let (mut hit_ratios, mut mixed_ratios) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
