@@ -119,6 +119,10 @@ impl HoldSpan {
         }
     }
 
+    pub fn span(&self) -> Span {
+        self.span.clone()
+    }
+
     /// Adds the lock and the token to the application's events.
     pub fn enter(&self) -> Entered<'_> {
         self.span.enter()

@@ -12,9 +12,9 @@ impl Connect {
     /// lockwright opens its own connection, so that renewals never wait behind the application's
     /// commands, and so that it notices every disconnect.
     ///
-    /// Three settings cannot be read. For a `native-tls` connector, call `tls_config`. For a
+    /// Some settings cannot be read. For a `native-tls` connector, call `tls_config`. For a
     /// credential provider, call [`credentials`](Self::credentials). For Sentinels with credentials
-    /// of their own, use a URL.
+    /// of their own, or a custom mapping of host names, use a URL.
     ///
     /// # Examples
     ///
@@ -70,7 +70,10 @@ impl Connect {
             let name = servers.iter().find_map(|server| {
                 (server.tls_server_name.as_deref()).filter(|name| **name != *server.host)
             });
-            url.add_option("tls_name", name);
+            // A cluster's nodes then present the certificate of its endpoint.
+            let uses_endpoint = tls.hostnames == fred::types::config::TlsHostMapping::DefaultHost;
+            let endpoint = servers.first().filter(|_| uses_endpoint);
+            url.add_option("tls_name", name.or(endpoint.map(|server| &*server.host)));
             #[allow(unreachable_patterns, reason = "an application can enable native-tls")]
             return match &tls.connector {
                 fred::types::config::TlsConnector::Rustls(connector) => {

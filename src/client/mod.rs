@@ -35,7 +35,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// A client is closed when the tokio runtime that created it shuts down, so tests that each have a
 /// runtime need a client each. The shutdown then blocks for up to a second, to release every lock
 /// whose guard is gone. So does dropping the last clone of a client that
-/// [`block_on`](crate::block_on) created.
+/// [`block_on`](crate::block_on) created. A shutdown cancels tasks, but not the `spawn_blocking`
+/// work that they await, so run such work through [`Guard::with_blocking`].
 ///
 /// # Examples
 ///
@@ -266,7 +267,7 @@ impl Client {
         self.session().ensure_open()?;
         let started = Instant::now();
         with_timers(pin!(async {
-            timeout(PING_TIMEOUT, self.session().ping()).await
+            timeout(PING_TIMEOUT, self.session().check_ready()).await
         }))
         .await
         .map_err(|_| {

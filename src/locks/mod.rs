@@ -20,6 +20,7 @@ mod rw_lock;
 mod scoped;
 mod slot;
 mod status;
+mod uninterrupted;
 pub mod validate;
 
 pub use cache::{Cache, Cached, LoadError};

@@ -233,6 +233,10 @@ impl Scope {
             part.set_runner(Runner::Blocking);
         }
         let output = self.start(work);
+        // After a shutdown the lock cannot be kept, but it need not end before its lease.
+        if self.held.held().requested_keep().is_some() && self.guard.session().is_runtime_gone() {
+            (self.guard.status().views().iter()).for_each(|view| view.leave_to_expire());
+        }
         self.finish(output)
     }
 

@@ -126,7 +126,7 @@ async fn shows_a_killed_holder_as_unresponsive() -> Result {
     let fixture = Fixture::new().await?;
     let url = fixture.server.url();
     let dashboard = Dashboard::start(&url).await?;
-    let args = format!("run --url {url}?name=report&lease=8s export -- echo ready; sleep 1000");
+    let args = format!("run --url {url}?name=report&lease=20s export -- echo ready; sleep 1000");
     let holder = fixture.start(&args).await?;
     let browser = dashboard.open("/#/export").await?;
     browser.wait_for("#holds", "report").await?;

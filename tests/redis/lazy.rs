@@ -39,30 +39,6 @@ async fn lazy_client_recovers_when_the_server_appears() -> Result {
     Ok(())
 }
 
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn lazy_client_reports_a_refusal_and_keeps_trying() -> Result {
-    let server = Server::start();
-    let url = format!("redis://shop:sesame@127.0.0.1:{}", server.port());
-    let client = Client::connect(url).lazy()?;
-    let attempt = client.lock("a").await;
-    assert!(
-        matches!(&attempt, Err(LockError::Refused(it)) if it.contains("WRONGPASS")),
-        "{attempt:?}"
-    );
-    let rules = [
-        "ACL", "SETUSER", "shop", "on", ">sesame", "~*", "&*", "+@all",
-    ];
-    server.connection().ok(&rules);
-    with_timeout("the login", async {
-        while client.lock("a").await.is_err() {
-            tokio::time::sleep(crate::MILLI).await;
-        }
-    })
-    .await;
-    Ok(())
-}
-
 /// Releases of requests that were never sent would delay `close` by `unavailable_after`.
 #[tokio::test]
 async fn client_that_never_connected_closes_at_once() -> Result {
@@ -78,4 +54,24 @@ async fn client_that_never_connected_closes_at_once() -> Result {
     with_timeout("close", client.close()).await;
     assert_eq!(waiter.await?.err(), Some(LockError::Closed));
     Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn refused_lazy_client_accepts_requests_once_a_ping_succeeds() -> Result {
+    let server = Server::start();
+    let url = format!("redis://shop:sesame@127.0.0.1:{}", server.port());
+    let client = Client::connect(url).lazy()?;
+    assert!(matches!(client.lock("a").await, Err(LockError::Refused(_))));
+    let rules = [
+        "ACL", "SETUSER", "shop", "on", ">sesame", "~*", "&*", "+@all",
+    ];
+    server.connection().ok(&rules);
+    with_timeout("readiness", async {
+        while client.ping().await.is_err() {
+            tokio::time::sleep(crate::MILLI).await;
+        }
+    })
+    .await;
+    Ok(client.lock("a").await?.unlock().await?)
 }

@@ -145,3 +145,52 @@ fn exit_does_not_wait_for_a_hung_server() -> Result {
         Ok(with_timeout("the exit", exit).await?)
     })
 }
+
+/// Its write may still reach the database, after a cache has loaded the old value.
+#[test]
+#[ignore = "needs Redis"]
+fn exit_leaves_an_interrupted_write_to_expire() -> Result {
+    let server = Server::start();
+    Runtime::new()?.block_on(async {
+        let client = connect(server.url()).await;
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        let write = client.lock("write").call_to_completion(|_| async {
+            let _ = started.send(());
+            std::future::pending::<Result>().await
+        });
+        tokio::spawn(client.lock("outer").call(|_| write));
+        let ordinary = client.lock("ordinary").await?;
+        tokio::spawn(ordinary.run(std::future::pending::<()>()));
+        anyhow::Ok(has_started.await?)
+    })?;
+    Runtime::new()?.block_on(async {
+        let observer = connect(server.url()).await;
+        with_timeout("the release", observer.lock("ordinary").lock())
+            .await?
+            .unlock()
+            .await?;
+        let names = observer.inspect("*").await?.into_iter().map(|it| it.name);
+        assert_eq!(names.collect::<Vec<_>>(), ["outer", "write"]);
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn exit_completes_an_interrupted_close() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    Runtime::new()?.block_on(async {
+        let connect = lockwright::Client::connect(proxy.url()).lease(3600 * SECOND);
+        let client = connect.await?;
+        let _guard = client.lock("a").await?;
+        proxy.black_hole(Direction::ToServer);
+        proxy.heal_new_connections();
+        assert!(client.close().now_or_never().is_none());
+        anyhow::Ok(())
+    })?;
+    Runtime::new()?.block_on(async {
+        crate::clients::wait_until_no_locks(&connect(server.url()).await).await;
+        Ok(())
+    })
+}

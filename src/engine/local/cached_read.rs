@@ -10,7 +10,7 @@ use crate::engine::session::Session;
 use crate::engine::session::renewal::apply_renewal;
 use crate::engine::session::ticket::{CacheStatus, Ticket};
 use crate::error::LockError;
-use crate::protocol::Operation;
+use crate::protocol::{Feature, Operation};
 
 pub struct CachedRead {
     session: Arc<Session>,
@@ -23,7 +23,9 @@ impl CachedRead {
         let Claim::Dedicated(hold) = claim else {
             return None;
         };
-        hold.ticket.begin_caching().then(|| Self {
+        // A lazy client learns only after its first acquire that the server has no such events.
+        let hears_of_writers = session.capabilities().supports(Feature::ContentionEvents);
+        (hears_of_writers && hold.ticket.begin_caching()).then(|| Self {
             session,
             ticket: hold.into_ticket(),
         })

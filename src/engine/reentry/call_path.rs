@@ -159,6 +159,10 @@ impl Drop for Call {
 }
 
 impl PinnedFrames {
+    pub fn views(&self) -> impl Iterator<Item = &HoldView> {
+        self.guards.iter().map(GuardPart::view)
+    }
+
     pub fn frames(&self) -> Frames {
         self.calls
             .last()

@@ -50,6 +50,14 @@ impl HoldView {
         self.ticket().pin()
     }
 
+    /// Leaves the hold in the backend until its lease ends.
+    pub fn leave_to_expire(&self) {
+        let ticket = self.pin_ticket();
+        ticket
+            .must_expire
+            .store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Returns the ticket for observing it.
     pub fn ticket(&self) -> Arc<Ticket> {
         match &self.source {

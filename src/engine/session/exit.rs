@@ -38,6 +38,8 @@ pub(super) struct Exit {
     budget: Arc<ExitBudget>,
     /// The sequence numbers of the tickets whose guards have outlived the runtime.
     in_use: Mutex<BTreeSet<u64>>,
+    /// The tickets of a `close` that has not returned.
+    closing: Mutex<Vec<Arc<Ticket>>>,
     jobs: Mutex<Option<UnboundedSender<Job>>>,
 }
 
@@ -52,8 +54,17 @@ impl Exit {
         Self {
             budget: ExitBudget::of(&Handle::current()),
             in_use: Mutex::default(),
+            closing: Mutex::default(),
             jobs: Mutex::default(),
         }
+    }
+
+    pub fn remember_closing(&self, tickets: &[Arc<Ticket>]) {
+        self.closing.lock_unpoisoned().extend_from_slice(tickets);
+    }
+
+    pub fn take_closing(&self) -> Vec<Arc<Ticket>> {
+        mem::take(&mut self.closing.lock_unpoisoned())
     }
 }
 
@@ -63,7 +74,7 @@ impl Session {
         self.is_runtime_gone.store(true, Relaxed);
         let tickets = self.shut_down();
         let mut in_use = self.exit.in_use.lock_unpoisoned();
-        for ticket in tickets {
+        for ticket in tickets.into_iter().chain(self.exit.take_closing()) {
             if ticket.has_guard() && !ticket.is_release_sent() {
                 in_use.insert(ticket.sequence);
             } else {
@@ -123,8 +134,8 @@ impl Session {
     }
 
     fn release_in_background(&self, ticket: &Ticket) {
-        // A client that has never connected has sent nothing.
-        let Some(open) = self.standby_opener().filter(|_| self.has_connected()) else {
+        let needs_release = self.has_connected() && !ticket.must_expire.load(Relaxed);
+        let Some(open) = self.standby_opener().filter(|_| needs_release) else {
             return;
         };
         let mut jobs = self.exit.jobs.lock_unpoisoned();
@@ -151,22 +162,20 @@ impl Drop for Session {
     /// Tickets remain only if a runtime that shuts down drops their releases before the watchdog.
     fn drop(&mut self) {
         let tickets = mem::take(&mut *self.tickets.lock_unpoisoned());
-        for ticket in tickets.values() {
-            self.release_in_background(ticket);
+        for ticket in tickets.into_values().chain(self.exit.take_closing()) {
+            self.release_in_background(&ticket);
         }
         self.wait_for_background();
     }
 }
 
-/// Runs until the backend fails, or no further job arrives.
+/// Runs until no further job arrives.
 async fn send_releases(open: OpenStandby, client_id: String, mut jobs: UnboundedReceiver<Job>) {
     let Some(backend) = open() else {
         return;
     };
-    // The first ping detects what the server supports.
-    if retry(|| backend.ping(&client_id)).await.is_none() {
-        return;
-    }
+    // The first ping detects what the server supports. If it fails, other shards may still work.
+    retry(|| backend.ping(&client_id)).await;
     let mut batch = Vec::new();
     loop {
         match timeout(EXIT_TIMEOUT, jobs.recv_many(&mut batch, usize::MAX)).await {

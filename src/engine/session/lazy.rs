@@ -4,7 +4,7 @@
 //! succeeds, requests fail with its latest error, and their callers retry as in any outage.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -26,21 +26,38 @@ pub(super) struct Handshake {
     /// Spares a connected client the mutex.
     is_pending: AtomicBool,
     error: Mutex<Option<BackendError>>,
-}
-
-impl Handshake {
-    fn record(&self, result: Result<()>) {
-        let mut error = self.error.lock_unpoisoned();
-        *error = result.err();
-        self.is_pending.store(error.is_some(), Ordering::Release);
-    }
+    /// What the server must support.
+    required: OnceLock<Feature>,
 }
 
 impl Session {
     /// Repeats the handshake until it finds a server that has the `required` feature.
     pub fn handshake_in_background(self: &Arc<Self>, required: Option<Feature>) {
-        (self.handshake).record(Err(BackendError::transient("not connected yet")));
-        runtime::spawn(repeat_handshake(Arc::downgrade(self), required));
+        let handshake = &self.handshake;
+        *handshake.error.lock_unpoisoned() = Some(BackendError::transient("not connected yet"));
+        handshake.is_pending.store(true, Ordering::Release);
+        if let Some(feature) = required {
+            let _ = handshake.required.set(feature);
+        }
+        runtime::spawn(repeat_handshake(Arc::downgrade(self)));
+    }
+
+    /// Like [`ping`](Self::ping), but also completes a pending handshake. Success therefore means
+    /// that requests are accepted.
+    pub async fn check_ready(&self) -> Result<()> {
+        let handshake = &self.handshake;
+        let mut result = self.ping().await;
+        if let Some(&feature) = handshake.required.get() {
+            result = result.and_then(|()| self.capabilities().require(feature));
+        }
+        let mut error = handshake.error.lock_unpoisoned();
+        if error.is_some() {
+            *error = result.clone().err();
+            handshake
+                .is_pending
+                .store(error.is_some(), Ordering::Release);
+        }
+        result
     }
 
     pub(super) fn has_connected(&self) -> bool {
@@ -56,15 +73,12 @@ impl Session {
     }
 }
 
-async fn repeat_handshake(session: Weak<Session>, required: Option<Feature>) {
+async fn repeat_handshake(session: Weak<Session>) {
     let (started, log) = (Instant::now(), ConnectionLog::default());
     while let Some(session) = session.upgrade()
         && session.ensure_open().is_ok()
     {
-        let result = session.ping().await.and_then(|()| {
-            required.map_or(Ok(()), |feature| session.capabilities().require(feature))
-        });
-        session.handshake.record(result.clone());
+        let result = session.check_ready().await;
         drop(session);
         match result {
             Ok(()) => return log.connected(&"the backend"),

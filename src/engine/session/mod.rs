@@ -292,7 +292,7 @@ impl Session {
         !held.is_empty()
     }
 
-    pub(in crate::engine) fn is_runtime_gone(&self) -> bool {
+    pub fn is_runtime_gone(&self) -> bool {
         self.is_runtime_gone.load(Relaxed)
     }
 }

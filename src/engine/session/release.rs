@@ -47,13 +47,13 @@ impl Session {
         // Counted first, so that a concurrent runtime shutdown either sees this release or is seen.
         ticket.releases_sent.fetch_add(1, Relaxed);
         let was_held = ticket.end();
-        if self.is_runtime_gone() || !self.has_connected() {
-            if self.is_runtime_gone() {
-                self.release_after_shutdown(ticket);
-            } else {
-                // Nothing was sent, so there is nothing to release.
-                self.unregister(ticket);
-            }
+        if self.is_runtime_gone() {
+            self.release_after_shutdown(ticket);
+            return PendingRelease(Progress::Done(Ok(())));
+        }
+        // A client that has never connected has sent nothing.
+        if !self.has_connected() || ticket.must_expire.load(Relaxed) {
+            self.unregister(ticket);
             return PendingRelease(Progress::Done(Ok(())));
         }
         let backend = self.backend.clone();
@@ -109,6 +109,7 @@ impl Session {
 
     async fn close_now(self: &Arc<Self>) {
         let tickets = self.shut_down();
+        self.exit.remember_closing(&tickets);
         let release_all = || join_all(tickets.iter().map(|ticket| self.release(ticket)));
         let first_pass = release_all();
         let both_passes = async {
@@ -120,6 +121,9 @@ impl Session {
             timeout(self.config.unavailable_after, both_passes).await
         }))
         .await;
+        if !tickets.is_empty() {
+            self.exit.take_closing();
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use crate::locks::guard::Guard;
 use crate::locks::held::Held;
 use crate::locks::lock::Lock;
 use crate::locks::scoped::Scope;
+use crate::locks::uninterrupted;
 use crate::protocol::Kind;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -78,6 +79,8 @@ impl Lock {
             let callers = Frames::current().pin();
             let scope = Scope::new(guard, callers.frames());
             let work = scope.start(|held| CallPath::current().scope(work(held)));
+            let outer = callers.views().cloned().collect();
+            let work = work.map(|work| uninterrupted::run(work, scope.guard(), outer));
             let complete = async move {
                 let output = match work {
                     Some(work) => Some(work.await),

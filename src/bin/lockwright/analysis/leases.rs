@@ -25,9 +25,11 @@ impl Leases {
         }
     }
 
-    /// A client renews when two thirds of the lease remain.
-    pub fn is_overdue(&self, holder: &TicketInfo) -> bool {
+    /// A client renews when two thirds of the lease remain. Without waiters, `keep_free` may retain
+    /// a hold without renewing it, until one third remains.
+    pub fn is_overdue(&self, lock: &LockInfo, holder: &TicketInfo) -> bool {
+        let share = if lock.waiters.is_empty() { 0.3 } else { 0.5 };
         let lease = self.0.get(&holder.ticket);
-        (holder.left.zip(lease)).is_some_and(|(left, lease)| left < *lease / 2)
+        (holder.left.zip(lease)).is_some_and(|(left, lease)| left < lease.mul_f64(share))
     }
 }

@@ -62,7 +62,11 @@ impl Analyzer {
         let diagnose = |lock: LockInfo| {
             let status = if deadlocked.contains(lock.name.as_str()) {
                 Some(Status::Deadlock)
-            } else if lock.holders.iter().any(|it| self.leases.is_overdue(it)) {
+            } else if lock
+                .holders
+                .iter()
+                .any(|it| self.leases.is_overdue(&lock, it))
+            {
                 Some(Status::Unresponsive)
             } else {
                 is_stalled(&lock, now).then_some(Status::Stalled)

@@ -131,8 +131,18 @@ fn kept_hold_is_neither_deadlocked_nor_unresponsive() {
 
 #[test]
 fn holder_is_unresponsive_while_less_than_half_of_its_lease_remains() {
-    let (mut analyzer, mut lock) = (Analyzer::default(), lock("a", &["x"], &[]));
+    let (mut analyzer, mut lock) = (Analyzer::default(), lock("a", &["x"], &["y"]));
     for (left, status) in [(8, None), (5, None), (3, Some(Unresponsive)), (8, None)] {
+        lock.holders[0].left = Some(left * SECOND);
+        let analysis = analyzer.analyze(vec![lock.clone()], at(10));
+        assert_eq!(analysis.reports[0].status, status, "{left}");
+    }
+}
+
+#[test]
+fn retained_lock_is_not_unresponsive() {
+    let (mut analyzer, mut lock) = (Analyzer::default(), lock("a", &["x"], &[]));
+    for (left, status) in [(30, None), (10, None), (8, Some(Unresponsive))] {
         lock.holders[0].left = Some(left * SECOND);
         let analysis = analyzer.analyze(vec![lock.clone()], at(10));
         assert_eq!(analysis.reports[0].status, status, "{left}");

@@ -49,6 +49,8 @@ pub struct Ticket {
     pub sequence: u64,
     /// A `Keep` request was sent, so the hold may outlive the normal lease.
     pub keep_requested: AtomicBool,
+    /// The hold is never released, because the effects of its work may still be on their way.
+    pub must_expire: AtomicBool,
     /// The watchdog is waiting for the reply to a renewal.
     pub is_renewing: AtomicBool,
     /// The waiter has announced a long recheck interval.
@@ -75,6 +77,7 @@ impl Ticket {
             request,
             sequence,
             keep_requested: AtomicBool::new(false),
+            must_expire: AtomicBool::new(false),
             is_renewing: AtomicBool::new(false),
             is_relaxed: AtomicBool::new(false),
             was_revoked: AtomicBool::new(false),
