@@ -18,6 +18,8 @@
 -- Shaped like a ticket with no permits, so that version 1 skips it.
 local SIZE_FIELD = 'size:0'
 local SUMMARY_FIELD = 'readers:0'
+-- The hold that pauses a semaphore. See operations/resize.v3.lua.
+local PAUSE_TICKET = 'paused/kept:0'
 -- The most holds on one lock. It bounds the time for which a scan of the hash blocks the server.
 local MAX_HOLDERS = 10000
 

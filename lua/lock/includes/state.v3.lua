@@ -25,10 +25,12 @@ local function remember(state, hold)
     return
   end
   -- One owner can mix limits. Which of them remains after a release takes another scan to tell.
-  if state.holder_count > 0 and state.limit ~= hold.limit then
+  local limit = hold.limit
+  if state.holder_count > 0 and state.limit ~= limit then
     state.has_mixed_limits = true
+    limit = state.holds[PAUSE_TICKET] and state.limit or limit -- that of a pause prevails
   end
-  state.holds[hold.ticket], state.limit = hold, hold.limit
+  state.holds[hold.ticket], state.limit = hold, limit
   count_hold(state, hold, 1)
 end
 

@@ -17,8 +17,6 @@
     wanted    to each holder when the size becomes zero, which stops local handoff
 ]]
 
-local PAUSE_TICKET = 'paused/kept:0'
-
 local function read_size(lock, request)
   local state = load_state(lock)
   hand_off(lock, queue_head(lock), request.token_floor)

@@ -83,7 +83,8 @@ fn assert_detected(script: &str, expected: &str) {
                 .is_some_and(|message| message.contains(expected))
         })
     };
-    assert!((0..1000).any(detects), "the checker missed the bug");
+    let seed = (0..1000).find(|&seed| detects(seed));
+    println!("seed {}", seed.expect("the checker missed the bug"));
 }
 
 #[test]

@@ -463,9 +463,10 @@ impl LockState {
         })
     }
 
-    /// Returns the permit limit of the current holders.
+    /// Returns the permit limit of the current holders. That of a pause prevails.
     fn limit(&self) -> Option<u32> {
-        self.holders().next().map(|holder| holder.request.limit)
+        let first = self.holders().next().map(|holder| holder.request.limit);
+        self.paused_limit().or(first)
     }
 
     fn size(&self, limit: u32) -> u32 {
