@@ -9,7 +9,8 @@
 local POSITION_TIMEOUT = 300000
 -- How many ms the head has to acquire a free lock. Longer than the recheck interval of a head with
 -- the caller's lease, and short enough to delay the caller by less than that lease.
-local CLAIM_TIMEOUT = math.min(2500, math.floor(lease * 2 / 3))
+local MAX_CLAIM_TIMEOUT = 2500
+local CLAIM_TIMEOUT = math.min(MAX_CLAIM_TIMEOUT, math.floor(lease * 2 / 3))
 -- How many ms a lockwright waiter has to reconnect, once a disconnected one is at the head.
 local GRACE_PERIOD = math.min(2000, CLAIM_TIMEOUT)
 
@@ -117,7 +118,7 @@ local function leave_queue()
   remove_waiter(caller_id)
   for _, id in ipairs(redis.call('LRANGE', queue_key, position, -1)) do
     -- A grace period does not depend on the position.
-    if deadline_of(id) > now_ms + CLAIM_TIMEOUT then
+    if deadline_of(id) > now_ms + MAX_CLAIM_TIMEOUT then
       redis.call('ZADD', deadlines_key, 'XX', 'INCR', -POSITION_TIMEOUT, id)
     end
   end

@@ -42,8 +42,9 @@ impl Guard {
     /// Detaches the lock from this client, so that another process can resume it without a gap.
     ///
     /// The lock is not renewed while detached, and expires after `time` (at most 24 hours) unless
-    /// it is resumed. The token, lease and label carry over, and `max_hold` does not. The resumed lock
-    /// belongs to the [`Owner`](crate::Owner) that resumes it, if any.
+    /// it is resumed. The token, lease and label carry over, and `max_hold` does not. All names
+    /// of a multi-lock get the lease and label of the first. The resumed lock belongs
+    /// to the [`Owner`](crate::Owner) that resumes it, if any.
     ///
     /// # Errors
     ///

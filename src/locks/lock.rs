@@ -207,10 +207,10 @@ impl Lock {
         matches!(self.selection, Selection::Any) && self.entries.len() != 1
     }
 
-    /// Returns an exclusive lock on another name, with the same lease and timeout and no owner.
+    /// Returns an exclusive lock on another name, with the same lease and no owner.
     pub(super) fn companion(&self, name: String) -> Self {
         let mut lock = Self::new(Kind::Exclusive, [self.entries[0].table().entry(name)]);
-        (lock.timeout, lock.options.lease) = (self.timeout, self.options.lease);
+        lock.options.lease = self.options.lease;
         lock.dedicated()
     }
 

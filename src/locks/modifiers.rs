@@ -11,7 +11,7 @@ impl Lock {
     ///
     /// Each task then has a queue position of its own, which it keeps during a short disconnect.
     /// That rules out local handoff, and the order is guaranteed only if every client's lock is
-    /// fair. A re-entry does not queue. For several names, the order applies to each name's queue.
+    /// fair. A re-entry does not queue. A [multi-lock](Lock::all) that backs off queues again.
     ///
     /// In the Redisson format, acquiring a fair read or write lock fails with
     /// [`LockError::Refused`](crate::LockError::Refused).

@@ -20,9 +20,10 @@ impl Lock {
     ///
     /// Like [`lock_all`](crate::Client::lock_all), it acquires them in the order of their names,
     /// so callers that list them in different orders do not deadlock. After waiting about a second
-    /// for one, it releases the others, and queues for those again later.
+    /// for one, it releases the others. If they are not free when its turn comes, it starts over at
+    /// the back of every queue, so even fair locks give it no FIFO order. For that, nest the calls.
     ///
-    /// Each lock keeps its weight, lease, label and fairness, and a modifier on the result applies
+    /// Each lock keeps its weight, lease and label, and a modifier on the result applies
     /// to all. The shortest [`timeout`](Lock::timeout) and [`max_hold`](Lock::max_hold) apply to
     /// the whole. A name that is listed twice is acquired once: the weights of a semaphore add up,
     /// and a write includes a read. Each name follows its own rules of re-entry, so a nested call

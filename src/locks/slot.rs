@@ -3,14 +3,20 @@
 //! The fenced value `<name>:slot` is `completed <Unix time in ms>`, the latest slot whose work has
 //! succeeded. It never decreases, so it can rule a slot out even without the lock.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::pin::pin;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::time::{Instant, sleep};
 
 use super::fenced::Fenced;
 use super::held::Held;
 use super::lock::Lock;
-use crate::error::LockError;
+use crate::error::{LockError, LossReason};
 use crate::owner::Owner;
 use crate::protocol::Kind;
+use crate::runtime::with_timers;
+
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// One scheduled time of the job that a lock protects.
 pub struct Slot {
@@ -30,11 +36,15 @@ impl Lock {
     /// The latest completed slot is stored in the [fenced value](crate::Fenced) `<name>:slot`,
     /// after the work has returned `Ok`. If the host crashes in between, the job runs again.
     ///
+    /// Unlike `call`, it makes the futures of one [`Owner`] take turns. The work must therefore not
+    /// wait for another task or process that calls this for the same name.
+    ///
     /// # Errors
     ///
     /// As for [`call`](Lock::call). Before `work` starts, this fails with [`LockError::Refused`]
     /// unless the lock is an exclusive, fair or write lock on one name, and the backend has fenced
-    /// values.
+    /// values. If the work has succeeded and the record cannot be written before the lease ends,
+    /// the error is [`LockError::Interrupted`], and the slot may run again.
     ///
     /// # Cancel safety
     ///
@@ -69,15 +79,16 @@ impl Lock {
     {
         let lock = self.clone();
         async move {
-            let slot = Slot::new(&lock, slot)?;
+            let (slot, started) = (Slot::new(&lock, slot)?, Instant::now());
             // A late host need not wait for the work of a later slot.
             if slot.is_completed().await? {
                 return Ok(None);
             }
             // Callers with the same owner share the lock, so they need one that ignores owners.
             let turn = Owner::current().map(|_| lock.companion(slot.record_name.clone()));
+            let limit = lock.timeout;
             let in_turn = |held: Held| async move {
-                match turn {
+                match turn.map(|it| it.timeout(limit.saturating_sub(started.elapsed()))) {
                     Some(turn) => turn.call(|_| slot.run(held, work)).await,
                     None => slot.run(held, work).await,
                 }
@@ -126,8 +137,20 @@ impl Slot {
         }
     }
 
-    /// Records the job's success. `token` is that of the lock, which must still be held.
-    pub async fn complete(&self, token: i64) -> Result<(), LockError> {
+    /// Records the job's success, and retries while the lock, with `token` and `remaining`, lasts.
+    pub async fn complete(&self, token: i64, remaining: Duration) -> Result<(), LockError> {
+        let started = Instant::now();
+        loop {
+            match self.write(token).await {
+                Err(LockError::Unavailable(_)) if started.elapsed() < remaining => {
+                    with_timers(pin!(async { sleep(RETRY_DELAY).await })).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn write(&self, token: i64) -> Result<(), LockError> {
         // The work may have re-entered the lock and completed a later slot.
         if self.is_completed().await? {
             return Ok(());
@@ -149,7 +172,14 @@ impl Slot {
             return Ok(None);
         }
         let output = work(held.clone()).await?;
-        self.complete(held.token()).await?;
-        Ok(Some(output))
+        // An error that invites a retry would hide that the work has run.
+        let reason = match self.complete(held.token(), held.remaining()).await {
+            Ok(()) => return Ok(Some(output)),
+            Err(LockError::Unavailable(_)) => LossReason::Expired,
+            Err(LockError::Lost) => LossReason::Forgotten,
+            Err(error) => return Err(error.into()),
+        };
+        let lock = held.name().to_owned();
+        Err(LockError::Interrupted { lock, reason }.into())
     }
 }

@@ -118,6 +118,7 @@ fn parse_lock(name: String, lines: &[String]) -> Option<LockInfo> {
     let mut lock = LockInfo {
         name,
         permits: 1,
+        is_paused: false,
         holders: Vec::new(),
         waiters: Vec::new(),
     };
@@ -132,9 +133,8 @@ fn parse_lock(name: String, lines: &[String]) -> Option<LockInfo> {
         let mut info = TicketInfo::new(ticket, owner, permits.parse().ok()?, limit);
         lock.permits = if limit == ALL_PERMITS { 1 } else { limit };
         if ticket == PAUSE_TICKET {
-            continue;
-        }
-        if let ["holds", _, _, _, since, remaining, _] = fields[..] {
+            lock.is_paused = true;
+        } else if let ["holds", _, _, _, since, remaining, _] = fields[..] {
             info.since = UNIX_EPOCH + Duration::from_millis(since.parse().ok()?);
             info.left = Some(Duration::from_millis(remaining.parse().ok()?));
             lock.holders.push(info);
@@ -142,5 +142,5 @@ fn parse_lock(name: String, lines: &[String]) -> Option<LockInfo> {
             lock.waiters.push(info);
         }
     }
-    (!lock.holders.is_empty() || !lock.waiters.is_empty()).then_some(lock)
+    Some(lock)
 }

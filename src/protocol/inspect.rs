@@ -15,6 +15,9 @@ pub struct LockInfo {
     pub name: String,
     /// The size that clients declare for a semaphore, or 1 for any other lock.
     pub permits: u32,
+    /// Whether the semaphore has been [resized](crate::Lock::resize) to zero. It is then listed even
+    /// without holders and waiters.
+    pub is_paused: bool,
     /// The current holders.
     pub holders: Vec<TicketInfo>,
     /// The waiters, in queue order.

@@ -2,7 +2,7 @@
 
 use crate::Result;
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Fixture, Outcome};
+use crate::harness::{Fixture, Outcome, PROGRAM};
 
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -100,6 +100,7 @@ async fn unusable_slot_is_refused_before_the_command() -> Result {
     for (args, message) in [
         ("--slot tomorrow", "expected Unix seconds"),
         ("--slot 1800000000000", "expected Unix seconds"),
+        ("--every 1month", "vary in length"),
         ("--every 0", "at least 1ms"),
         ("--every 1h --slot 1", "cannot be used with"),
         ("--slot 1 --read", "exclusive lock on one name"),
@@ -110,5 +111,34 @@ async fn unusable_slot_is_refused_before_the_command() -> Result {
         outcome.assert_error(125, message);
         assert_eq!(outcome.stdout, "");
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn slot_is_refused_under_a_shared_owner() -> Result {
+    let fixture = Fixture::new().await?;
+    let nested = |name| format!("run a -- {PROGRAM} run {name} --slot 1 -- echo ran");
+    let reentry = fixture.run(&nested("a")).await?;
+    reentry.assert_error(125, "no other process can enter");
+    let other_name = fixture.run(&nested("b")).await?;
+    other_name.assert_code(0).assert_stdout("ran");
+
+    let mut command = fixture.command("run c --slot 1 -- echo ran");
+    let chosen = Outcome::of(command.env("LOCKWRIGHT_OWNER", "fleet").spawn()?).await?;
+    chosen.assert_error(125, "no other process can enter");
+    wait_until_no_locks(&fixture.client).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn pause_is_visible() -> Result {
+    let fixture = Fixture::new().await?;
+    fixture.client.semaphore("pool:a", 4).resize(0).await?;
+    let listing = fixture.run("ls").await?;
+    listing.assert_code(0).assert_stdout("paused");
+    let busy = fixture.run("run pool:a --permits 4 -n -- :").await?;
+    busy.assert_error(124, "is paused");
     Ok(())
 }

@@ -165,7 +165,8 @@ pub async fn unused_semaphore_can_be_paused(backend: &Backend) -> Result {
     let pool = client.semaphore("a", 1);
     pool.resize(0).await?;
     assert!(pool.try_lock().await?.is_none());
-    assert_eq!(client.inspect("*").await?, []);
+    let listed = &client.inspect("*").await?[0];
+    assert!(listed.is_paused && listed.holders.is_empty() && listed.permits == 1);
     let waiters = [pool.lock(), pool.clone().fair().lock()].map(tokio::spawn);
     wait_for_waiters(&client, "a", 2).await?;
     pool.resize(2).await?;

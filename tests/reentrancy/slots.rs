@@ -1,9 +1,9 @@
-//! `call_once` and `Lock::all`, cancelled at each await.
+//! `call_once` and `Lock::all` under cancellation and outages.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::UNIX_EPOCH;
 
-use lockwright::{Lock, Owner};
+use lockwright::{Lock, LockError, Owner};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
@@ -40,6 +40,30 @@ async fn cancelled_job_leaks_nothing_and_records_only_finished_work() -> Result 
             assert!(retry.is_none() && polls > 5);
             break;
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_work_is_recorded_after_an_outage_or_reported_as_interrupted() -> Result {
+    // The first outage is longer than `unavailable_after`, and the second than the lease.
+    for (outage, is_recorded) in [(15 * SECOND, true), (HOUR, false)] {
+        let [client] = clients().await;
+        let (job, faults) = (client.lock("job"), client.faults()?);
+        let run = job.call_once(UNIX_EPOCH, async |_| {
+            faults.start_outage();
+            Ok::<_, LockError>(())
+        });
+        let (outcome, ()) = tokio::join!(run, async {
+            sleep(outage).await;
+            faults.end_outage();
+        });
+        match outcome {
+            Ok(output) => assert!(is_recorded && output.is_some()),
+            Err(error) => assert!(!is_recorded && matches!(error, LockError::Interrupted { .. })),
+        }
+        let again = job.call_once(UNIX_EPOCH, async |_| anyhow::Ok(())).await?;
+        assert_eq!(again.is_none(), is_recorded);
     }
     Ok(())
 }

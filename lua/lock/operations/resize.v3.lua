@@ -2,8 +2,9 @@
   resize   sets the size of the semaphore that clients declare with the request's limit
   size     reads that size
 
-  A size of zero is stored as a hold on all permits, which makes every version of the script queue
-  requests instead of rejecting them.
+  A size of zero is stored as a hold that leaves no permit, which makes every version of the script
+  queue requests instead of rejecting them. It exceeds the limit, because an exclusive hold would
+  change the token that the other holders get for a repeated acquire.
 
   KEYS   the hash, the queue
   ARGV   operation, ticket, <new size> <declared limit> <lease ms> <owner>, token floor
@@ -48,7 +49,8 @@ local function resize(lock, request)
   if request.permits ~= limit then
     local token = state.token == '0' and format_int(min_token(lock.now_us, request.token_floor)) or state.token
     if request.permits == '0' then
-      write_hold(lock, token, { ticket = PAUSE_TICKET, permits = limit, limit = limit, owner = '' }, CENTURY)
+      local pause = { ticket = PAUSE_TICKET, permits = format_int(limit + 1), limit = limit, owner = '' }
+      write_hold(lock, token, pause, CENTURY)
       for ticket in pairs(state.holds) do
         notify(lock, 'wanted', ticket)
       end

@@ -184,6 +184,7 @@ pub fn snapshot(name: String, nodes: &[Node]) -> LockInfo {
     let limit = nodes.first().map(|node| node.data.limit);
     let (holders, waiters) = nodes.split_at(holder_count(nodes));
     LockInfo {
+        is_paused: false,
         name,
         permits: limit.filter(|limit| *limit != ALL_PERMITS).unwrap_or(1),
         holders: holders.iter().map(describe_holder).collect(),

@@ -118,6 +118,23 @@ async fn any_ticket_of_a_client_refreshes_its_heartbeat() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[ignore = "needs Redis"]
+async fn pause_does_not_change_the_token_of_a_repeated_acquire() {
+    let mut harness = Harness::new();
+    let holder = Request {
+        limit: 3,
+        ..single_permit("0:1")
+    };
+    let first = harness.call(Acquire, &holder).await;
+    let pause = Request {
+        permits: 0,
+        ..holder.clone()
+    };
+    assert_eq!(harness.call(Resize, &pause).await, "size 0");
+    assert_eq!(harness.call(Acquire, &holder).await, first);
+}
+
 fn pick<T: Clone>(choices: &[T]) -> T {
     fastrand::choice(choices).unwrap().clone()
 }

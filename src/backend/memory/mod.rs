@@ -175,7 +175,9 @@ impl Backend for MemoryBackend {
                 .iter()
                 .filter(|(name, _)| matches_pattern(pattern, name))
                 .map(|(name, lock)| lock.snapshot(name))
-                .filter(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty())
+                .filter(|lock| {
+                    lock.is_paused || !lock.holders.is_empty() || !lock.waiters.is_empty()
+                })
                 .collect()
         })
         .await

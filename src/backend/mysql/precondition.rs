@@ -145,7 +145,7 @@ fn resize(key: &str, request: &Request) -> String {
             FROM lockwright_holds WHERE lock_name = {key} AND @pauses;
         INSERT INTO lockwright_holds
             (lock_name, ticket, owner, permits, permit_limit, acquired_at, expires_at, is_contended)
-            SELECT {key}, '{PAUSE_TICKET}', '{PAUSE_TICKET}', {limit}, {limit}, @now, @now + {CENTURY}, FALSE
+            SELECT {key}, '{PAUSE_TICKET}', '{PAUSE_TICKET}', {limit} + 1, {limit}, @now, @now + {CENTURY}, FALSE
             FROM DUAL WHERE @pauses;
         {resize};
         SET @reply = COALESCE(CAST(@refusal AS BINARY), CAST('size {permits}' AS BINARY))",

@@ -114,7 +114,7 @@ fn resize(key: &str, request: &Request) -> String {
         SELECT lockwright.tell_v1('wanted', hold, NULL) FROM lockwright.ticket hold
         WHERE {permits} = 0 AND lock = {lock} AND token IS NOT NULL;
         INSERT INTO lockwright.ticket (lock, ticket, permits, total, owner, lease, token, ends)
-        SELECT {lock}, '{PAUSE_TICKET}', {limit}, {limit}, '{PAUSE_TICKET}', interval '0', 0,
+        SELECT {lock}, '{PAUSE_TICKET}', {limit} + 1, {limit}, '{PAUSE_TICKET}', interval '0', 0,
             clock_timestamp() + interval '100 years'
         WHERE {permits} = 0 AND ({refusal}) IS NULL;
         SELECT coalesce(({refusal}), CASE WHEN {call} IS NOT NULL THEN 'size {permits}' END)"

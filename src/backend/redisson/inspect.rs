@@ -76,6 +76,7 @@ async fn read_lock(
     Ok(Some(LockInfo {
         name: keys.lock_name(key),
         permits: 1,
+        is_paused: false,
         holders,
         waiters,
     }))

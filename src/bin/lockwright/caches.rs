@@ -63,7 +63,7 @@ pub fn group(reports: &[Report]) -> Grouped<'_> {
 }
 
 fn is_idle(report: &Report) -> bool {
-    report.status.is_none() && report.lock.waiters.is_empty()
+    report.status.is_none() && report.lock.waiters.is_empty() && !report.lock.is_paused
 }
 
 fn group_key(report: &Report) -> Option<GroupKey<'_>> {

@@ -61,7 +61,13 @@ fn lock_rows(report: &Report) -> impl Iterator<Item = Row> {
         .holders
         .iter()
         .map(|it| row(report, it, "holds"));
-    holds.chain(
+    let pause = report.lock.is_paused.then(|| {
+        let mut row = Row::default();
+        row[0] = output::escape_controls(&report.lock.name);
+        row[2] = "paused".to_owned();
+        row
+    });
+    pause.into_iter().chain(holds).chain(
         report
             .lock
             .waiters

@@ -267,13 +267,13 @@ impl LockState {
         reply
     }
 
-    /// Takes all permits, and stops the local handoffs of the current holders.
+    /// Takes more than all permits, so that the hold is not exclusive. Stops local handoffs.
     fn pause(&mut self, request: &Request) {
         const CENTURY: Duration = Duration::from_secs(36_500 * 24 * 60 * 60);
         self.holders().for_each(Entry::notify_contended);
         let request = Request {
             ticket: PAUSE_TICKET.into(),
-            permits: request.limit,
+            permits: request.limit + 1,
             owner: None,
             lease: CENTURY,
             ..request.clone()
@@ -496,6 +496,7 @@ impl LockState {
         LockInfo {
             name: name.to_owned(),
             permits: limit.filter(|limit| *limit != ALL_PERMITS).unwrap_or(1),
+            is_paused: self.paused_limit().is_some(),
             holders: live_holds.map(describe).collect(),
             waiters: self.queue.iter().map(Entry::snapshot).collect(),
         }

@@ -69,7 +69,7 @@ impl Analyzer {
             {
                 Some(Status::Unresponsive)
             } else {
-                is_stalled(&lock, now).then_some(Status::Stalled)
+                (!lock.is_paused && is_stalled(&lock, now)).then_some(Status::Stalled)
             };
             let cache = (lock.holders.iter()).find_map(|holder| caches::cache_of(&lock, holder));
             Report {

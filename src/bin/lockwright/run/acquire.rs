@@ -157,9 +157,13 @@ impl LockArgs {
     /// Names the holders of the first lock that has any. Returns `None` if the lookup fails.
     async fn describe_holders(&self, client: &Client) -> Option<String> {
         for name in &self.names {
-            if let Some(lock) = holders::find_lock(client, name).await.ok()?
-                && !lock.holders.is_empty()
-            {
+            let Some(lock) = holders::find_lock(client, name).await.ok()? else {
+                continue;
+            };
+            if lock.is_paused {
+                return Some(format!("semaphore {name:?} is paused: its size is 0"));
+            }
+            if !lock.holders.is_empty() {
                 let clients: BTreeSet<_> = lock.holders.iter().map(holder_name).collect();
                 let clients = Vec::from_iter(clients).join(", ");
                 return Some(format!("lock {name:?} is held by {clients}"));

@@ -25,6 +25,8 @@ pub struct Ancestors {
     owners: Vec<Owner>,
     /// The owner for names that no ancestor holds.
     own: Owner,
+    /// The caller has chosen `own`, and may have given it to other processes too.
+    is_own_chosen: bool,
 }
 
 impl Ancestors {
@@ -33,13 +35,19 @@ impl Ancestors {
         let owners: Vec<Owner> = serde_json::from_str(&list).unwrap_or_default();
         // An owner that no enclosing `run` has set is the caller's explicit choice. An empty ID
         // creates a new owner.
-        let given = Owner::from(env::var(OWNER_VARIABLE).unwrap_or_default());
+        let id = env::var(OWNER_VARIABLE).unwrap_or_default();
+        let given = Owner::from(id.as_str());
+        let is_own_chosen = !id.is_empty() && !owners.contains(&given);
         let own = if owners.contains(&given) {
             lineage::new_owner_below(&owners)
         } else {
             given
         };
-        Self { owners, own }
+        Self {
+            owners,
+            own,
+            is_own_chosen,
+        }
     }
 
     /// Groups the names by owner. The names that no ancestor holds come last.
@@ -57,6 +65,11 @@ impl Ancestors {
         }
         groups.sort_by_key(|group| group.owner == self.own);
         Ok(groups)
+    }
+
+    /// Returns whether processes other than this one's descendants may have `owner`.
+    pub fn is_shared(&self, owner: &Owner) -> bool {
+        self.is_own_chosen || *owner != self.own
     }
 
     pub fn contains(&self, owner: &Owner) -> bool {

@@ -152,6 +152,12 @@ impl Run {
             return Ok(None);
         }
         let locks = self.lock.acquire(client, ancestors).await?;
+        if slot.is_some() && ancestors.is_shared(&locks.owner) {
+            let _ = locks.unlock().await;
+            let message = "--slot and --every need a lock that no other process can enter \
+                (use a name that no enclosing run holds, and do not set LOCKWRIGHT_OWNER)";
+            return Err(CliError::new(exit::ERROR, message));
+        }
         match is_completed().await {
             Ok(false) => Ok(Some(locks)),
             completed => {
@@ -170,7 +176,7 @@ impl Run {
         mut outcome: Result<exit::Code>,
     ) -> Result<exit::Code> {
         if let (Some(slot), Ok(exit::SUCCESS)) = (slot, &outcome)
-            && let Err(error) = slot.complete(locks.token()).await
+            && let Err(error) = slot.complete(locks.token(), locks.remaining()).await
         {
             let code = match error {
                 LockError::Lost => exit::LOCK_LOST,

@@ -38,8 +38,13 @@ fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
 }
 
 fn parse_period(text: &str) -> Result<Duration, &'static str> {
+    const DAY: u64 = 24 * 60 * 60;
     match duration::parse(text)? {
         period if period.as_millis() == 0 => Err("a period must be at least 1ms"),
+        // A month or year parses as its average length, so two runs could fall into one period.
+        period if period.as_secs() > 28 * DAY && !period.as_secs().is_multiple_of(DAY) => {
+            Err("months and years vary in length (use --slot with the date)")
+        }
         period => Ok(period),
     }
 }

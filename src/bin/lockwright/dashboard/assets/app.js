@@ -111,6 +111,7 @@ const beyond = (lock, { client }) => waits.get(client)?.find(other =>
 
 function holder(lock) {
   if (lock.group) return `${keysOf(lock.group)} · ${count(lock) > 1 ? many(count(lock), 'client') : lock.holds[0].client}`
+  if (lock.is_paused) return `paused · ${used(lock)} of ${lock.permits}`
   if (lock.permits > 1) return `${used(lock)} of ${lock.permits}`
   if (count(lock) > 1) return many(count(lock), 'reader')
   const [hold] = lock.holds
