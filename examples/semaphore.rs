@@ -19,7 +19,7 @@ async fn main() -> Result<()> {
     let permits = client.semaphore("translator", 3);
     let started = Instant::now();
     try_join_all((1..=9).map(async |customer| {
-        let text = permits.with(|_| translate("Guten Tag")).await??;
+        let text = permits.call(|_| translate("Guten Tag")).await?;
         println!(
             "{:>4} ms  {text}, customer {customer}",
             started.elapsed().as_millis()
