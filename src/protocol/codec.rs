@@ -46,25 +46,28 @@ pub fn unexpected_reply(text: &str) -> BackendError {
 }
 
 fn parse_reply(text: &str, lease: Duration) -> Option<Reply> {
-    let mut words = text.split_ascii_whitespace();
-    Some(match [words.next()?, words.next().unwrap_or_default()] {
-        ["granted", token] => Reply::Granted(Grant {
+    if let Some(grant) = text.strip_prefix("granted ") {
+        let (token, flag) = grant.split_at_checked(grant.len().checked_sub(2)?)?;
+        return Some(Reply::Granted(Grant {
             token: token.parse().ok()?,
-            is_contended: words.next()? == "1",
+            is_contended: flag.strip_prefix(' ')? == "1",
             lease,
-        }),
-        ["done", ""] => Reply::Released,
-        ["queued", position] => Reply::Queued {
-            position: position.parse().ok()?,
+        }));
+    }
+    Some(match text {
+        "done" => Reply::Released,
+        "gone" => Reply::NotHeld,
+        "busy" => Reply::Busy,
+        "deadlock" => Reply::Deadlock,
+        _ => match text.split_once(' ')? {
+            ("queued", position) => Reply::Queued {
+                position: position.parse().ok()?,
+            },
+            ("limit", limit) => Reply::LimitMismatch(limit.parse().ok()?),
+            ("size", size) => Reply::Size(size.parse().ok()?),
+            _ => return None,
         },
-        ["busy", ""] => Reply::Busy,
-        ["deadlock", ""] => Reply::Deadlock,
-        ["limit", limit] => Reply::LimitMismatch(limit.parse().ok()?),
-        ["size", size] => Reply::Size(size.parse().ok()?),
-        ["gone", ""] => Reply::NotHeld,
-        _ => return None,
     })
-    .filter(|_| words.next().is_none())
 }
 
 /// Decodes a pub/sub message. `lock_name` maps a storage key to the lock's name.

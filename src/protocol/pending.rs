@@ -22,10 +22,7 @@ pub enum PendingReply {
 impl PendingReply {
     /// Polls `call` once, which sends its request.
     pub fn start(call: impl Future<Output = Result<Reply>> + Send + 'static) -> Self {
-        Self::start_boxed(Box::pin(call))
-    }
-
-    fn start_boxed(mut call: BoxFuture<'static, Result<Reply>>) -> Self {
+        let mut call = call.boxed();
         match unconstrained(&mut call).now_or_never() {
             Some(reply) => Self::Ready(reply),
             None => Self::Call(call),

@@ -252,6 +252,10 @@ impl Backend for RedisBackend {
     }
 
     fn submit(self: Arc<Self>, operation: Operation, request: &Request) -> PendingReply {
+        if operation == Operation::Revoke {
+            let request = request.clone();
+            return PendingReply::start(async move { self.call(operation, &request).await });
+        }
         self.batcher.submit(operation, request)
     }
 

@@ -100,18 +100,24 @@ impl Dispatcher {
 
             // Bounded by the current length, so that busy callers cannot postpone the send.
             let backlog = receiver.len();
-            let others = (0..backlog).map_while(|_| receiver.try_recv().ok());
             let mut requests = Vec::with_capacity(backlog + 1);
-            for job in [first].into_iter().chain(others) {
-                match job {
-                    Job::Request(request) => requests.push(request),
-                    Job::Separate(call) => {
-                        self.send_batches(mem::take(&mut requests));
-                        self.start(call.map(|()| Outcome::Other));
-                    }
-                }
+            self.accept(first, &mut requests);
+            for _ in 0..backlog {
+                let Ok(job) = receiver.try_recv() else { break };
+                self.accept(job, &mut requests);
             }
             self.send_batches(requests);
+        }
+    }
+
+    /// Adds a request to `requests`, or sends a separate call after them.
+    fn accept(&mut self, job: Job, requests: &mut Vec<QueuedRequest>) {
+        match job {
+            Job::Request(request) => requests.push(request),
+            Job::Separate(call) => {
+                self.send_batches(mem::take(requests));
+                self.start(call.map(|()| Outcome::Other));
+            }
         }
     }
 

@@ -112,6 +112,7 @@ impl Hold {
             match reply {
                 Ok(Reply::Queued { .. }) if self.is_too_slow_for_short_timeouts(attempted_at) => {
                     self.restart_with_default_timeouts();
+                    attempted_at = Instant::now();
                 }
                 Ok(Reply::Queued { position }) => {
                     is_queued = true;
