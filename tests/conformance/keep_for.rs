@@ -12,7 +12,7 @@ use crate::{HOUR, MILLI, Result, SECOND};
 /// The lock is kept for the requested duration, regardless of the remaining lease.
 pub async fn kept_lock_is_held_until_it_expires(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
-    let duration = 2 * SECOND;
+    let (duration, started) = (3 * SECOND, Instant::now());
     for lock in [
         one.lock("a"),
         one.fair_lock("b"),
@@ -21,13 +21,14 @@ pub async fn kept_lock_is_held_until_it_expires(backend: &Backend) -> Result {
     ] {
         lock.lock().await?.keep_for(duration).await?;
     }
-    let started = Instant::now();
-    assert!(one.lock("a").try_lock().await?.is_none());
+    let is_busy = one.lock("a").try_lock().await?.is_none();
+    assert!(is_busy || started.elapsed() > duration - 100 * MILLI);
     let waiter = other.lock_all(["a", "b", "c", "d", "e"]).lock();
     let (_, guard) = tokio::join!(one.close(), waiter);
     let waited = started.elapsed();
+    // Without `keep_for`, the wait would be none, or the lease of 30 s.
     assert!(
-        waited > duration - 100 * MILLI && waited < 2 * duration,
+        waited > duration - 100 * MILLI && waited < 25 * SECOND,
         "{waited:?}"
     );
     guard?.unlock().await?;

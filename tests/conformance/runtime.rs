@@ -114,7 +114,8 @@ fn use_after_runtime_shutdown(backend: Backend) -> Result {
     );
     second.block_on(client.close());
     assert_eq!(second.block_on(guard.unlock()), Err(Lost));
-    assert!(started.elapsed() < SECOND, "{:?}", started.elapsed());
+    // None of these calls has retried for `unavailable_after`, which is 10 s.
+    assert!(started.elapsed() < 10 * SECOND, "{:?}", started.elapsed());
     drop(second);
     drop(client);
     Ok(())

@@ -195,10 +195,16 @@ async fn killed_waiter_is_skipped() -> Result {
         fixture.server.clients().len() == 2
     })
     .await;
-    let started = Instant::now();
+    let before = fixture.client.inspect("a").await?.remove(0);
     guard.unlock().await?;
+    // The release itself passes over the dead waiter.
+    let after = fixture.client.inspect("a").await?.remove(0);
+    assert_ne!(after.holders[0].client, before.holders[0].client);
+    assert_eq!(
+        after.holders[0].client,
+        before.waiters.last().unwrap().client
+    );
     next.wait_for("acquired").await;
-    assert!(started.elapsed() < SECOND, "{:?}", started.elapsed());
     Ok(())
 }
 

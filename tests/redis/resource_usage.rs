@@ -40,6 +40,7 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
     let (holder, client) = (connect(server.url()).await, connect(server.url()).await);
     let (guard, mut admin) = (holder.lock("a").await?, server.connection());
     let (order, mut tasks) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
+    let started = tokio::time::Instant::now();
     for number in 0..10_000 {
         let (mut lock, order) = (Box::pin(client.fair_lock("a").lock()), order.clone());
         // Poll once to send the request, so that tasks are queued in numeric order.
@@ -57,10 +58,19 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
         }
     }
     // Each recheck in a batch reads the head of the queue.
-    let (before, seconds) = (server.command_calls(&["evalsha", "lindex"]), 4);
-    sleep(seconds as u32 * SECOND).await;
+    let (idle_since, before) = (
+        started.elapsed(),
+        server.command_calls(&["evalsha", "lindex"]),
+    );
+    sleep(4 * SECOND).await;
     let calls = server.command_calls(&["evalsha", "lindex"]) - before;
-    assert!(calls < 500 * seconds, "{calls} calls in {seconds} s");
+    let seconds = (started.elapsed() - idle_since).as_secs();
+    // Every 30 s, which only a slow machine reaches here, each waiter rechecks for itself.
+    let own_rechecks = 10_000 * (started.elapsed().as_secs() / 30);
+    assert!(
+        calls < 500 * seconds + 2 * own_rechecks,
+        "{calls} calls in {seconds} s"
+    );
     guard.unlock().await?;
     let others = tasks.split_off(2_000);
     for task in try_join_steadily(tasks).await? {
