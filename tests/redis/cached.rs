@@ -5,14 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
 use lockwright::LockError;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::harness::connect;
+use crate::support::cluster::Cluster;
 use crate::support::logs;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
-use crate::{MILLI, Result};
+use crate::{MILLI, Result, SECOND};
 
 /// The replacement server does not know about the cached read, so it admits a writer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,5 +125,88 @@ async fn concurrent_callers_share_one_outage() -> Result {
     assert!(first.clone().unwrap_err().is_retryable());
     assert_eq!(join_all(others).now_or_never(), Some(vec![first; 9]));
     assert!(client.ping().await.unwrap_err().is_retryable());
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn idle_cache_renews_only_its_volume_lease() -> Result {
+    let server = Server::start();
+    let cache = connect(server.url() + "?lease=3s").await.cache("c", 400);
+    for key in 0..400 {
+        cache.get(&key.to_string(), async { anyhow::Ok(1) }).await?;
+    }
+    // A renewal reads its hold with one `HMGET`.
+    let (before, started) = (server.command_calls(&["hmget"]), Instant::now());
+    sleep(4 * SECOND).await;
+    let renewals = server.command_calls(&["hmget"]) - before;
+    assert!(
+        (1..=2 * started.elapsed().as_secs()).contains(&renewals),
+        "{renewals}"
+    );
+    assert_eq!(cache.entry_count(), 400);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn outage_is_read_through_without_caching() -> Result {
+    let mut server = Server::start();
+    // Far longer than the test waits for a lookup.
+    let client = connect(server.url() + "?unavailable_after=10m").await;
+    let (cache, loads) = (client.cache("c", 8), AtomicU64::new(0));
+    let cache = cache.read_through_after(SECOND);
+    let get = async || {
+        let load = || std::future::ready(anyhow::Ok(loads.fetch_add(1, SeqCst)));
+        *with_timeout("a value", cache.get_with("a", load))
+            .await
+            .unwrap()
+    };
+    let is_cached = async || get().await == get().await;
+    for hangs in [true, false] {
+        with_timeout("caching", async { while !is_cached().await {} }).await;
+        if hangs {
+            server.signal("STOP");
+        } else {
+            server.kill();
+        }
+        let notice = async {
+            while is_cached().await {
+                sleep(10 * MILLI).await;
+            }
+        };
+        with_timeout("the outage", notice).await;
+        assert!(!is_cached().await);
+        if hangs {
+            server.signal("CONT");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn failed_shard_affects_only_its_own_keys() -> Result {
+    let mut cluster = Cluster::start(3, 0).await;
+    let client = connect(cluster.url() + "?lease=4s").await;
+    client.inspect("*").await?; // connects to every node
+    let cache = client.cache("c", 100);
+    let keys: Vec<_> = (0..60).map(|key| key.to_string()).collect();
+    for key in &keys {
+        cache.get(key, async { anyhow::Ok(1) }).await?;
+    }
+    assert_eq!(client.inspect("lockwright:volume:*").await?.len(), 3);
+    let shard =
+        |key: &&String| cluster.ok(0, &format!("CLUSTER KEYSLOT c:{key}")).int() * 3 / 16384;
+    let unaffected: Vec<_> = keys.iter().filter(|key| shard(key) != 0).collect();
+
+    cluster.nodes[0].kill();
+    eventually("the shard's lease to end", || {
+        cache.entry_count() < keys.len()
+    })
+    .await;
+    for key in unaffected {
+        assert_eq!(*cache.get(key, async { anyhow::Ok(2) }).await?, 1);
+    }
     Ok(())
 }

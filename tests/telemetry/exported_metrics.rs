@@ -78,3 +78,39 @@ async fn exported_metrics_match_the_dashboard_and_alerts() -> Result {
     assert_eq!(names(&(dashboard.to_owned() + alerts)), names(&text));
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn cache_counts_lookups_and_invalidations_but_no_lost_lock() -> Result {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    let client = Client::connect("memory://").await?;
+    let cache = client.cache("c", 3).max_age(60 * SECOND);
+    let get = |key| cache.get_with(key, || async { anyhow::Ok(1) });
+    for key in ["evicted", "written", "revoked", "removed", "removed"] {
+        get(key).await?;
+    }
+    cache.write("written").await?.unlock().await?;
+    client
+        .force_release(&client.inspect("c:revoked").await?[0])
+        .await?;
+    cache.invalidate("removed");
+    get("old").await?;
+    tokio::time::sleep(61 * SECOND).await;
+    get("old").await?;
+
+    let text = recorder.handle().render();
+    let invalidations = ["write", "lost", "max_age", "manual", "evicted"]
+        .map(|reason| format!(r#"cache_invalidations_total{{cache="c",reason="{reason}"}} 1"#));
+    let others = [
+        r#"cache_hits_total{cache="c"} 1"#,
+        r#"cache_misses_total{cache="c"} 6"#,
+        r#"lost_total{reason="forgotten"} 0"#,
+    ];
+    for line in others.map(String::from).into_iter().chain(invalidations) {
+        assert!(
+            text.contains(&format!("lockwright_{line}\n")),
+            "{line}: {text}"
+        );
+    }
+    Ok(())
+}

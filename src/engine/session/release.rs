@@ -21,6 +21,10 @@ use crate::runtime::{enter_durable_timers, is_thread_exiting, with_timers};
 /// A refusal usually lasts until an operator acts, so its retries slow down to this interval.
 const MAX_REFUSED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// A cache can release thousands of covered holds at once during an outage. One that is left behind
+/// is revoked as an orphan when a writer waits for it.
+const COVERED_RETRY_TIME: Duration = Duration::from_millis(500);
+
 /// A release that has been sent. If dropped, it continues in the background.
 ///
 /// Resolves to [`Lost`] if the backend replies that the ticket did not hold the lock.
@@ -164,8 +168,10 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
     let mut reply = Err(error);
     let lifetime = if ticket.keep_requested.load(Relaxed) {
         MAX_LEASE
+    } else if ticket.is_covered() {
+        COVERED_RETRY_TIME
     } else {
-        ticket.effective_lease()
+        ticket.request.lease
     };
     let was_used = ticket.last_token.load(Relaxed) > 0;
     let patience = lifetime.min(session.config.unavailable_after);
@@ -181,7 +187,7 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
             break;
         }
         sleep(delay).await;
-        delay = if is_refused {
+        delay = if is_refused || ticket.is_covered() {
             MAX_REFUSED_RETRY_DELAY.min(2 * delay)
         } else {
             RETRY_DELAY

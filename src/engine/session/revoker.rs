@@ -1,9 +1,9 @@
 //! The writer's side of volume leases: revoking the cache entries of a client that has crashed.
 //!
 //! A covered hold has a long lease, but its client trusts it only while it holds the volume lease
-//! that the ticket names. So when a writer stays at the head of a queue, its client lists the
-//! holders, and revokes those whose volume lease is free. No volume lease is acquired twice, so it
-//! does not matter how late the revocation arrives.
+//! that the ticket names. So when a writer stays in a queue, its client lists the holders, and
+//! revokes those whose volume lease is free. No volume lease is acquired twice, so it does not
+//! matter how late the revocation arrives.
 //!
 //! This runs in the background, so a writer that gives up early still clears the way for its retry.
 
@@ -28,11 +28,16 @@ const FIRST_CHECK: Duration = Duration::from_millis(20);
 /// How often a blocked writer checks. Other locks rarely wait for a cache, and start this late.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Readers and writers behind the head check too, in case that is a released client. Each listing
+/// includes the queue, so they check this much less often for each waiter ahead.
+const INTERVAL_PER_POSITION: Duration = Duration::from_millis(100);
+
 /// The interval once no covered hold is left. None is granted while a ticket is queued, so this
 /// only matters if the backend has dropped the ticket in between.
 const CLEAR_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// More covered holds than this are probably still being released, and get [`RELEASE_TIME`].
+/// More covered holds than this are probably being released. They are checked only once their
+/// number has not fallen for [`RELEASE_TIME`].
 const FEW_HOLDS: usize = 8;
 const RELEASE_TIME: Duration = Duration::from_millis(250);
 
@@ -50,8 +55,11 @@ struct State {
 }
 
 struct Blocked {
-    /// The latest ticket of this client that found the lock held.
+    /// One of this client's tickets that found the lock held, preferably the head of the queue.
     ticket: Arc<Ticket>,
+    is_head: bool,
+    /// The time between checks while a covered hold remains.
+    interval: Duration,
     check_at: Instant,
 }
 
@@ -64,10 +72,11 @@ impl Blocked {
 impl Session {
     /// Schedules a check of the holders, if `reply` shows that caches may be all that is in the way.
     pub(in crate::engine) fn on_not_granted(self: &Arc<Self>, ticket: &Arc<Ticket>, reply: Reply) {
-        let delay = match (ticket.request.kind, reply) {
-            (Kind::Write, Reply::Queued { position: 0 }) => FIRST_CHECK,
-            (Kind::Exclusive | Kind::Fair, Reply::Queued { position: 0 })
-            | (Kind::Write, Reply::Busy) => check_interval(ticket),
+        let kind = ticket.request.kind;
+        let waiters_ahead = match (kind, reply) {
+            (Kind::Exclusive | Kind::Fair | Kind::Write, Reply::Queued { position: 0 })
+            | (Kind::Write, Reply::Busy) => 0,
+            (Kind::Read | Kind::Write, Reply::Queued { position }) if position > 0 => position,
             _ => return,
         };
         let capabilities = self.capabilities();
@@ -77,16 +86,28 @@ impl Session {
             return;
         }
 
+        let is_head = reply == Reply::Queued { position: 0 };
+        let interval = CHECK_INTERVAL.min(ticket.request.lease / 4)
+            + INTERVAL_PER_POSITION * u32::try_from(waiters_ahead).unwrap_or(u32::MAX);
+        let delay = match kind {
+            Kind::Write if is_head => FIRST_CHECK,
+            _ => interval,
+        };
         let mut check_at = Instant::now() + delay;
         let mut state = self.revoker.state.lock_unpoisoned();
         match state.blocked.get(&ticket.request.lock) {
-            Some(known) if Arc::ptr_eq(&known.ticket, ticket) => return,
+            Some(known) if (known.is_head || !is_head) && known.ticket.is_waiting() => return,
             // A series of short waits must not postpone the check forever.
             Some(known) if !known.was_granted() => check_at = check_at.min(known.check_at),
             _ => {}
         }
-        let (name, ticket) = (ticket.request.lock.clone(), ticket.clone());
-        state.blocked.insert(name, Blocked { ticket, check_at });
+        let blocked = Blocked {
+            ticket: ticket.clone(),
+            is_head,
+            interval,
+            check_at,
+        };
+        state.blocked.insert(ticket.request.lock.clone(), blocked);
         let next_pass = state.next_pass;
         if next_pass.is_some_and(|next_pass| next_pass <= check_at) {
             return;
@@ -113,8 +134,8 @@ async fn run(session: Weak<Session>, revoker: Arc<Revoker>) {
             return;
         };
         let (due, has_more) = revoker.pass();
-        for ticket in due {
-            tokio::spawn(check(session.clone(), ticket));
+        for lock in due {
+            tokio::spawn(check(session.clone(), lock));
         }
         if !has_more {
             return;
@@ -123,17 +144,17 @@ async fn run(session: Weak<Session>, revoker: Arc<Revoker>) {
 }
 
 impl Revoker {
-    /// Returns the tickets whose check is due, and whether another pass is scheduled.
-    fn pass(&self) -> (Vec<Arc<Ticket>>, bool) {
+    /// Returns the locks whose check is due, and whether another pass is scheduled.
+    fn pass(&self) -> (Vec<Arc<str>>, bool) {
         let (now, mut due) = (Instant::now(), Vec::new());
         let mut state = self.state.lock_unpoisoned();
         let mut next_pass = now + CHECK_INTERVAL / 4;
-        state.blocked.retain(|_, blocked| {
+        state.blocked.retain(|lock, blocked| {
             if blocked.was_granted() {
                 return false;
             }
             if blocked.check_at <= now {
-                due.push(blocked.ticket.clone());
+                due.push(lock.clone());
                 blocked.check_at = now + CLEAR_CHECK_INTERVAL;
             }
             next_pass = next_pass.min(blocked.check_at);
@@ -145,12 +166,8 @@ impl Revoker {
     }
 }
 
-fn check_interval(ticket: &Ticket) -> Duration {
-    CHECK_INTERVAL.min(ticket.request.lease / 4)
-}
-
-async fn check(session: Arc<Session>, ticket: Arc<Ticket>) {
-    let (lock, started) = (&ticket.request.lock, Instant::now());
+async fn check(session: Arc<Session>, lock: Arc<str>) {
+    let (lock, started) = (&*lock, Instant::now());
     if session.ensure_open().is_err() || revoke_uncovered(&session, lock).await == Ok(true) {
         return;
     }
@@ -158,14 +175,16 @@ async fn check(session: Arc<Session>, ticket: Arc<Ticket>) {
     if let Some(blocked) = state.blocked.get_mut(lock)
         && !blocked.ticket.is_ended()
     {
-        blocked.check_at = blocked.check_at.min(started + check_interval(&ticket));
+        blocked.check_at = blocked.check_at.min(started + blocked.interval);
     }
 }
 
 /// Revokes the holds whose volume lease has ended. Returns whether no covered hold is left.
 async fn revoke_uncovered(session: &Arc<Session>, lock: &str) -> Result<bool> {
     let mut holds = covered_holds(session, lock).await?;
-    if holds.len() > FEW_HOLDS {
+    let mut previous_count = usize::MAX;
+    while holds.len() > FEW_HOLDS && holds.len() < previous_count {
+        previous_count = holds.len();
         sleep(RELEASE_TIME).await;
         holds = covered_holds(session, lock).await?;
     }

@@ -110,18 +110,19 @@ impl Ticket {
         })
     }
 
-    /// Returns how much of the lease is left when its renewal is due.
+    /// Returns whether the renewal is due when this much of the lease is left.
     ///
     /// Covered holds are many, and are often acquired or revalidated together. So they are renewed
     /// late, and at a point that varies with the name.
-    pub(super) fn renewal_threshold(&self) -> Duration {
-        if !self.is_covered() {
-            return self.request.lease * 2 / 3;
+    pub(super) fn is_renewal_due(&self, left: Duration) -> bool {
+        let is_due = left < self.request.lease * 2 / 3;
+        if !is_due || !self.is_covered() {
+            return is_due;
         }
         let mut hasher = DefaultHasher::new();
         self.request.lock.hash(&mut hasher);
         let permille = 150 + (hasher.finish() % 300) as u32;
-        self.request.lease * permille / 1000
+        left < self.request.lease * permille / 1000
     }
 
     /// Called when the hold of a cached value has ended.

@@ -132,7 +132,7 @@ impl Ticket {
         let state = self.state.lock_unpoisoned();
         state.user.is_some()
             && state.lease().is_some_and(|lease| {
-                (lease.expires_at - self.now()).saturating_sub(within) < self.renewal_threshold()
+                self.is_renewal_due((lease.expires_at - self.now()).saturating_sub(within))
             })
     }
 
