@@ -82,8 +82,9 @@ fn create_interpreter() -> mlua::Result<Lua> {
         db.execute(command.iter().map(stringify).collect())
             .map_err(mlua::Error::runtime)
     })?;
-    lua.globals()
-        .set("redis", lua.create_table_from([("call", call)])?)?;
+    // Only the inspect script uses `pcall`, for keys of another type. The model has none.
+    let redis = lua.create_table_from([("call", call.clone()), ("pcall", call)])?;
+    lua.globals().set("redis", redis)?;
     lua.load(FORBID_GLOBALS).exec()?;
     Ok(lua)
 }

@@ -46,9 +46,22 @@ pub struct Hold {
     pub rejected_at: Option<Timestamp>,
 }
 
+/// A value that a cache returned.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct CachedRead {
+    pub actor: Actor,
+    /// The name of the key's lock.
+    pub name: String,
+    /// Read before the lookup.
+    pub started_at: Timestamp,
+    /// Read within the load that produced the value.
+    pub loaded_at: Timestamp,
+}
+
 #[derive(Default)]
 pub struct History {
     holds: BTreeMap<(Timestamp, Actor), Hold>,
+    pub cached_reads: Vec<CachedRead>,
     /// The periods in which the backend may have lost data, as its documentation allows.
     pub data_loss: Vec<Range<Timestamp>>,
     /// The fault-free periods, in each of which every task must acquire a lock.

@@ -2,8 +2,8 @@
 //!
 //! Worker processes run a [`workload`] and report each hold to a fenced [`resource`], which records
 //! the [`history`]. The [`supervisor`] injects faults into the workers, the [`network`] and one of
-//! the [`deployments`], each during a handoff. The [`checker`] then verifies exclusion, token order
-//! and progress. Start at [`supervisor`].
+//! the [`deployments`], each during a handoff. The [`checker`] then verifies exclusion, token order,
+//! the freshness of cached values, and progress. Start at [`supervisor`].
 //!
 //! | Variable | Effect |
 //! |---|---|

@@ -7,7 +7,15 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
-use crate::history::{History, Hold, Mode};
+use serde::{Deserialize, Serialize};
+
+use crate::history::{CachedRead, History, Hold, Mode};
+
+#[derive(Serialize, Deserialize)]
+enum Report {
+    Hold(Hold),
+    CachedRead(CachedRead),
+}
 
 pub struct Resource {
     port: u16,
@@ -51,9 +59,17 @@ impl State {
     /// Answers each line of JSON with one byte, until the worker exits or is killed.
     fn serve(&self, mut stream: &TcpStream) {
         for line in BufReader::new(stream).lines().map_while(Result::ok) {
-            let hold = serde_json::from_str(&line).expect("a hold");
-            let is_accepted = self.accept(&hold);
-            self.history.lock().unwrap().record(hold);
+            let is_accepted = match serde_json::from_str(&line).expect("a report") {
+                Report::Hold(hold) => {
+                    let is_accepted = self.accept(&hold);
+                    self.history.lock().unwrap().record(hold);
+                    is_accepted
+                }
+                Report::CachedRead(read) => {
+                    self.history.lock().unwrap().cached_reads.push(read);
+                    true
+                }
+            };
             if stream.write_all(&[is_accepted.into()]).is_err() {
                 return;
             }
@@ -83,7 +99,15 @@ impl Connection {
 
     /// Accesses the resource under `hold`, and returns whether its token was accepted.
     pub fn access(&mut self, hold: &Hold) -> bool {
-        let line = serde_json::to_string(hold).expect("serialize the hold") + "\n";
+        self.send(&Report::Hold(hold.clone()))
+    }
+
+    pub fn report(&mut self, read: CachedRead) {
+        self.send(&Report::CachedRead(read));
+    }
+
+    fn send(&mut self, report: &Report) -> bool {
+        let line = serde_json::to_string(report).expect("serialize the report") + "\n";
         self.0.write_all(line.as_bytes()).expect("send the request");
         let mut reply = [0];
         self.0.read_exact(&mut reply).expect("read the reply");

@@ -120,10 +120,11 @@ impl<D: Deployment> Supervisor<D> {
             self.run_round(round).await;
         }
         self.shut_down().await;
+        let history = self.resource.history();
+        let (holds, reads) = (history.holds().count(), history.cached_reads.len());
         println!(
-            "{}: checked {} holds",
-            self.test,
-            self.resource.history().holds().count()
+            "{}: checked {holds} holds and {reads} cached reads",
+            self.test
         );
     }
 

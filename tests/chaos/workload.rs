@@ -4,16 +4,20 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::try_join_all;
-use lockwright::{Client, Guard, Lock, LockError};
+use lockwright::{Cache, Client, Guard, LoadError, Lock, LockError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::history::{Actor, Hold, Mode, now};
+use crate::history::{Actor, CachedRead, Hold, Mode, Timestamp, now};
 use crate::resource::Connection;
 use crate::support::worker;
 use crate::{LEASE, MILLI, TASKS};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+
+const CACHE: &str = "cache";
+
+const CACHE_KEYS: [&str; 3] = ["x", "y", "z"];
 
 const SEMAPHORE: &str = "permits";
 
@@ -28,6 +32,7 @@ pub const DIRECTED_TASK: usize = TASKS;
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Workload {
     pub has_semaphores: bool,
+    pub has_caches: bool,
     /// Whether plain, fair and read/write locks of the same name exclude each other.
     pub mixes_kinds: bool,
 }
@@ -35,6 +40,7 @@ pub struct Workload {
 impl Workload {
     pub const FULL: Self = Self {
         has_semaphores: true,
+        has_caches: true,
         mixes_kinds: true,
     };
 }
@@ -52,9 +58,12 @@ pub struct WorkerConfig {
 pub async fn run_worker(config: WorkerConfig) {
     // The directed task has its own connection, so other tasks' stalled requests cannot delay it.
     let (client, directed_client) = tokio::join!(connect(&config.url), connect(&config.url));
-    let mut tasks = try_join_all(
-        (0..TASKS).map(|index| tokio::spawn(Task::new(&config, index, &client).run_random())),
-    );
+    let cache = client.cache(CACHE, CACHE_KEYS.len());
+    let task = |index| Task::new(&config, index, &client);
+    let writers = (0..TASKS).map(|index| tokio::spawn(task(index).run_random()));
+    // A task of its own, so that it keeps reading while the others wait for locks.
+    let reader = (config.workload.has_caches).then(|| tokio::spawn(task(0).read_cache(cache)));
+    let mut tasks = try_join_all(writers.chain(reader));
     let mut directed = Task::new(&config, DIRECTED_TASK, &directed_client);
     let mut commands = worker::commands();
     let mut should_hold = false;
@@ -98,6 +107,7 @@ pub fn all_locks(client: &Client, workload: Workload) -> Vec<Lock> {
     if workload.has_semaphores {
         locks.push(client.semaphore(SEMAPHORE, PERMITS));
     }
+    locks.extend(CACHE_KEYS.map(|key| client.rw_lock(format!("{CACHE}:{key}")).write()));
     locks
 }
 
@@ -151,6 +161,30 @@ impl Task {
         }
     }
 
+    async fn read_cache(mut self, cache: Cache<Timestamp>) {
+        loop {
+            let (key, started_at) = (self.random_cache_key(), now());
+            let load = || async { Ok::<_, LockError>(now()) };
+            // The limit keeps one key from holding up the hits on the others.
+            match timeout(100 * MILLI, cache.get_with(key, load)).await {
+                Ok(Ok(loaded_at)) => self.resource.report(CachedRead {
+                    actor: self.actor,
+                    name: format!("{CACHE}:{key}"),
+                    started_at,
+                    loaded_at: *loaded_at,
+                }),
+                Err(_) | Ok(Err(LoadError::Lock(LockError::Unavailable(_) | LockError::Lost))) => {}
+                Ok(Err(LoadError::Lock(LockError::Closed))) => return,
+                Ok(Err(error)) => panic!("{error}"),
+            }
+            sleep(self.random_duration(&[20])).await;
+        }
+    }
+
+    fn random_cache_key(&mut self) -> &'static str {
+        CACHE_KEYS[self.rng.usize(..CACHE_KEYS.len())]
+    }
+
     async fn hold_until_lost(&mut self) {
         match self.client.fair_lock(DIRECTED_LOCK).await {
             Ok(guard) => {
@@ -178,8 +212,9 @@ impl Task {
             names: None,
         };
         let exclusive = |lock| single(lock, Mode::Exclusive);
+        let cache_key = self.random_cache_key();
         let client = &self.client;
-        match self.rng.u8(..12) {
+        match self.rng.u8(..13) {
             0 | 1 => exclusive(client.fair_lock(fair)),
             2 | 3 => single(client.rw_lock(read_write).read(), Mode::Read),
             4 => exclusive(client.rw_lock(read_write).write()),
@@ -193,6 +228,7 @@ impl Task {
                 client.semaphore(SEMAPHORE, PERMITS),
                 Mode::Permit { limit: PERMITS },
             ),
+            12 => exclusive(client.rw_lock(format!("{CACHE}:{cache_key}")).write()),
             _ => exclusive(client.lock(first)),
         }
     }

@@ -17,6 +17,7 @@ mod checker;
 mod history;
 mod node;
 mod transport;
+mod volume_leases;
 mod workload;
 
 /// Compiles library modules into this crate, because the `Backend` trait is not public.

@@ -11,8 +11,10 @@ use simulation::server::Server;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep};
 
-use crate::protocol::{Event, codec};
+use crate::protocol::{Event, LockInfo, codec};
 use crate::{MILLI, SECOND, one_in, pick, up_to};
+
+const INSPECT_SCRIPT: &str = include_str!("../../../lua/inspect.v2.lua");
 
 pub struct Node {
     server: Mutex<Server>,
@@ -94,6 +96,13 @@ impl Node {
         reply.expect("memory is unlimited")
     }
 
+    pub fn inspect(&self, name: &str) -> Option<LockInfo> {
+        let keys = [format!("{{{name}}}"), format!("{{{name}}}:queue")];
+        let lines = self.server().eval(INSPECT_SCRIPT, &keys, &[""; 0]);
+        let lines = lines.expect("memory is unlimited");
+        codec::decode_locks(&lines, |_| Some(name.to_owned())).next()
+    }
+
     fn publish(&self, Message { channel, payload }: Message) {
         let lock_name = |key: &str| Some(key.trim_matches(['{', '}']).to_owned());
         let event = codec::decode_event(&payload, lock_name).expect(&payload);
@@ -130,6 +139,15 @@ impl Node {
         }
         sleep(outage).await;
         self.reconnect(&connection);
+    }
+
+    /// Breaks a client's connection for good. Neither side notices.
+    pub fn cut_off(&self, client_id: &str) {
+        for connection in self.connections() {
+            if connection.channel == format!("wake:{client_id}") {
+                connection.is_up.store(false, SeqCst);
+            }
+        }
     }
 
     pub async fn restart_empty(&self, downtime: Duration) {

@@ -185,6 +185,13 @@ impl Backend for SimulatedBackend {
         self.send(None, requests).await
     }
 
+    async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
+        sleep(self.node.latency()).await;
+        let info = self.node.inspect(name);
+        sleep(self.node.latency()).await;
+        (self.connection.is_up().then_some(info)).ok_or(BackendError::transient("disconnected"))
+    }
+
     async fn inspect(&self, _pattern: &str) -> Result<Vec<LockInfo>> {
         // Waiting owners inspect to find their holds in other clients, which this workload has none of.
         Err(BackendError::permanent("inspection is not simulated"))

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::LEASE;
-use crate::history::{Actor, History, Hold, Mode, Timestamp};
+use crate::history::{Actor, CachedRead, History, Hold, Mode, Timestamp};
 
 #[derive(PartialEq, Debug)]
 pub enum Violation<'a> {
@@ -24,6 +24,11 @@ pub enum Violation<'a> {
     },
     /// The guard still claimed its lock a full lease after the resource had rejected its token.
     UnreportedLoss(&'a Hold),
+    /// `read` returned a value that was loaded before `write`, although it began afterwards.
+    StaleRead {
+        write: &'a Hold,
+        read: &'a CachedRead,
+    },
     NoProgress {
         actor: Actor,
         during: &'a Range<Timestamp>,
@@ -42,6 +47,10 @@ pub fn check<'a>(history: &'a History, actors: &[Actor]) -> Vec<Violation<'a>> {
     for holds in locks.values() {
         violations.extend(check_exclusion(history, holds));
         violations.extend(check_token_order(history, holds));
+    }
+    for read in &history.cached_reads {
+        let holds = locks.get(&*read.name).map_or(&[][..], Vec::as_slice);
+        violations.extend(check_freshness(history, holds, read));
     }
     let is_unreported = |hold: &&Hold| hold.rejected_at.is_some_and(|at| hold.held_at > at + LEASE);
     violations.extend(
@@ -108,6 +117,28 @@ fn check_token_order<'a>(history: &History, holds: &[&'a Hold]) -> Vec<Violation
         }
     }
     violations
+}
+
+/// After data loss, a forgotten entry may be served for a lease. A load that ran beside a forgotten
+/// writer may be stale until the next write.
+fn check_freshness<'a>(
+    history: &History,
+    holds: &[&'a Hold],
+    read: &'a CachedRead,
+) -> Option<Violation<'a>> {
+    let is_excused = |write: &Hold| {
+        history.data_loss.iter().any(|loss| {
+            let window = loss.start..loss.end + LEASE;
+            window.contains(&write.acquired_at)
+                && (window.contains(&read.started_at) || window.contains(&read.loaded_at))
+        })
+    };
+    let after_load = holds.partition_point(|hold| hold.acquired_at <= read.loaded_at);
+    holds[after_load..]
+        .iter()
+        .take_while(|hold| hold.acquired_at < read.started_at)
+        .find(|hold| hold.mode == Mode::Exclusive && !is_excused(hold))
+        .map(|write| Violation::StaleRead { write, read })
 }
 
 fn check_progress<'a>(history: &'a History, actors: &[Actor]) -> Vec<Violation<'a>> {

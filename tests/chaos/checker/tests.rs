@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use super::Violation::{Exclusion, NoProgress, TokenOrder, UnreportedLoss};
+use super::Violation::{Exclusion, NoProgress, StaleRead, TokenOrder, UnreportedLoss};
 use super::check;
 use crate::history::Mode::{self, Exclusive, Permit, Read};
-use crate::history::{Actor, History, Hold, Timestamp};
+use crate::history::{Actor, CachedRead, History, Hold, Timestamp};
 
 const ACTOR: Actor = Actor { worker: 0, task: 0 };
 
@@ -135,4 +135,26 @@ fn requires_progress_of_every_task_in_every_recovery() {
     ));
     history.recoveries.push(seconds(5..7));
     assert!(matches!(check(&history, &[ACTOR])[..], [NoProgress { .. }]));
+}
+
+#[test]
+fn rejects_a_cached_value_from_before_a_write() {
+    let is_stale = |mode, loaded_until_read: Range<u64>, data_loss: Option<Range<u64>>| {
+        let mut history = history(&[hold(mode, 1, 10..11)]);
+        let age = seconds(loaded_until_read);
+        history.data_loss.extend(data_loss.map(seconds));
+        history.cached_reads.push(CachedRead {
+            actor: ACTOR,
+            name: "a".into(),
+            loaded_at: age.start,
+            started_at: age.end,
+        });
+        matches!(check(&history, &[])[..], [StaleRead { .. }])
+    };
+    assert!(is_stale(Exclusive, 1..12, None));
+    assert!(!is_stale(Read, 1..12, None));
+    assert!(!is_stale(Exclusive, 1..9, None));
+    assert!(!is_stale(Exclusive, 11..12, None));
+    assert!(!is_stale(Exclusive, 1..12, Some(9..10)));
+    assert!(is_stale(Exclusive, 1..14, Some(9..10)));
 }

@@ -14,6 +14,7 @@ impl Deployment for Redisson {
 
     const WORKLOAD: Workload = Workload {
         has_semaphores: false,
+        has_caches: false,
         mixes_kinds: false,
     };
 
