@@ -13,7 +13,8 @@
 //! cargo test --features cli --example axum_service    # the failure branches, without Redis
 //! ```
 //!
-//! Fenced values stand in for a database.
+//! Fenced values stand in for a database. To keep them on another server than the locks, set
+//! `STORE_URL`, for example to `postgres://postgres@127.0.0.1/postgres` with the `postgres` feature.
 
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 struct App {
     client: Client,
+    database: Client,
     prices: Cache<Option<u64>>,
 }
 
@@ -42,12 +44,13 @@ impl App {
     fn new(client: &Client) -> Self {
         Self {
             client: client.clone(),
+            database: client.clone(),
             prices: client.cache("prices", 10_000),
         }
     }
 
     async fn load(&self, key: &str) -> ApiResult<Option<u64>> {
-        let value = self.client.fenced(key).get().await?;
+        let value = self.database.fenced(key).get().await?;
         value
             .map(|text| text.parse())
             .transpose()
@@ -56,7 +59,7 @@ impl App {
 
     /// Stores a value under the lock's name. The token rejects the write of a stale holder.
     async fn store(&self, held: &Held, value: u64) -> ApiResult<Json<u64>> {
-        let row = self.client.fenced(held.name());
+        let row = self.database.fenced(held.name());
         row.set(held.token(), &value.to_string()).await?;
         Ok(Json(value))
     }
@@ -181,12 +184,16 @@ fn shutdown_signal() -> Result<impl Future<Output = ()>> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let client = Client::connect(support::url()).lazy()?;
+    let mut app = App::new(&client);
+    if let Ok(url) = std::env::var("STORE_URL") {
+        app.database = Client::connect(url).lazy()?;
+    }
     let router = Router::new()
         .route("/accounts/{account}", get(get_balance).post(deposit))
         .route("/invoices", post(create_invoice))
         .route("/prices/{item}", get(get_price).put(set_price))
         .route("/health", get(health))
-        .with_state(App::new(&client));
+        .with_state(app);
 
     let port = std::env::var("PORT").unwrap_or_else(|_| "3000".into());
     let listener = TcpListener::bind(format!("127.0.0.1:{port}"))

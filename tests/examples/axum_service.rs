@@ -14,6 +14,9 @@ use crate::support::server::{Server, signal};
 use crate::support::time::with_timeout;
 use crate::{Result, command};
 
+#[cfg(feature = "postgres")]
+mod fleet;
+
 struct Instance {
     process: Child,
     stdout: Lines<BufReader<ChildStdout>>,
@@ -22,7 +25,13 @@ struct Instance {
 
 impl Instance {
     async fn start(server: &Server) -> Result<Self> {
-        let mut process = Command::from(command("axum_service", &["--url", &server.url()]))
+        Self::start_with(&server.url(), None).await
+    }
+
+    async fn start_with(url: &str, store_url: Option<String>) -> Result<Self> {
+        let mut process = Command::from(command("axum_service", &["--url", url]))
+            .env_remove("STORE_URL")
+            .envs(store_url.map(|url| ("STORE_URL", url)))
             .env("PORT", "0")
             .stderr(Stdio::inherit())
             .kill_on_drop(true)

@@ -1,0 +1,131 @@
+//! Three instances that cache a price from PostgreSQL. The writer's commits take a second to arrive.
+
+use std::time::Duration;
+
+use lockwright::Client;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+use super::{Instance, call};
+use crate::Result;
+use crate::http::{JSON, request};
+use crate::support::proxy::Proxy;
+use crate::support::server::Server;
+use crate::support::service::Service;
+use crate::support::time::with_timeout;
+
+const GET: &str = "GET /prices/boots";
+const PUT: &str = "PUT /prices/boots";
+const NAME: &str = "prices:boots";
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+struct Fleet {
+    writer: Instance,
+    readers: Vec<Instance>,
+    locks: Client,
+    database: Client,
+    _slow_link: Proxy,
+}
+
+impl Fleet {
+    async fn start(lock_url: &str, postgres: &Service) -> Result<Self> {
+        let separator = if lock_url.contains('?') { '&' } else { '?' };
+        let url = format!("{lock_url}{separator}lease=4s");
+        let slow_link = Proxy::to(postgres.port());
+        let database = Client::connect(postgres.url()).await?;
+        let writer = Instance::start_with(&url, Some(postgres.url_at(slow_link.port()))).await?;
+        let mut readers = Vec::new();
+        for _ in 0..2 {
+            readers.push(Instance::start_with(&url, Some(postgres.url())).await?);
+        }
+        call(writer.port, PUT, "1").await?;
+        slow_link.delay(Duration::from_secs(1));
+        Ok(Self {
+            writer,
+            readers,
+            locks: Client::connect(lock_url).await?,
+            database,
+            _slow_link: slow_link,
+        })
+    }
+
+    async fn assert_price(&self, price: u64) -> Result {
+        for reader in &self.readers {
+            assert_eq!(call(reader.port, GET, "").await?, price);
+        }
+        Ok(())
+    }
+
+    /// Sends a write, and disconnects once it has the lock.
+    async fn abandon_write(&self, price: u64) -> Result {
+        let (mut stream, body) = (
+            TcpStream::connect(("127.0.0.1", self.writer.port)).await?,
+            price.to_string(),
+        );
+        let headers = format!(
+            "Host: localhost\r\n{JSON}\r\nContent-Length: {}",
+            body.len()
+        );
+        let request = format!("{PUT} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
+        stream.write_all(request.as_bytes()).await?;
+        with_timeout("the write to start", async {
+            loop {
+                let locks = self.locks.inspect(NAME).await?;
+                let is_held = locks
+                    .iter()
+                    .flat_map(|it| &it.holders)
+                    .any(|it| !it.is_read);
+                if is_held || self.database.fenced(NAME).get().await?.as_ref() == Some(&body) {
+                    return Ok(());
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await
+    }
+
+    async fn survive_disconnects_and_a_killed_reader(&mut self) -> Result {
+        self.assert_price(1).await?;
+        for price in [2, 3] {
+            self.abandon_write(price).await?;
+            self.assert_price(price).await?;
+        }
+        self.readers.remove(0).process.kill().await?;
+        self.abandon_write(4).await?;
+        self.assert_price(4).await
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn no_stale_price_with_locks_in_redis() -> Result {
+    let (mut redis, postgres) = (Server::start(), Service::postgres());
+    let mut fleet = Fleet::start(&redis.url(), &postgres).await?;
+    fleet.survive_disconnects_and_a_killed_reader().await?;
+
+    // The new server knows nothing of the reader's entry.
+    redis.restart();
+    call(fleet.writer.port, PUT, "5").await?;
+    fleet.assert_price(5).await?;
+
+    // Nor of this writer, so the reader can cache the old price until the writer invalidates it.
+    fleet.abandon_write(6).await?;
+    redis.restart();
+    with_timeout("the new price", async {
+        while request(fleet.readers[0].port, GET, JSON, "").await?.body != "6" {
+            sleep(POLL_INTERVAL).await;
+        }
+        anyhow::Ok(())
+    })
+    .await?;
+    fleet.assert_price(6).await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn no_stale_price_with_locks_in_postgres() -> Result {
+    let postgres = Service::postgres();
+    let mut fleet = Fleet::start(&postgres.url(), &postgres).await?;
+    fleet.survive_disconnects_and_a_killed_reader().await
+}
