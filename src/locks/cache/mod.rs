@@ -2,11 +2,13 @@
 //!
 //! A value is loaded under a read lock, and served only while that lock is still held. A writer
 //! cannot start before every cache has released, so no value is older than the last completed
-//! write. [`Cache`] and [`Cached`] are thin handles: start at [`core`].
+//! write. [`Cache`] and [`Cached`] are thin handles: start at [`lookup`].
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`core`] | Serves a hit, or leads or follows the load of a miss |
+//! | [`lookup`] | `get` and `get_with` |
+//! | [`miss`] | Leads or follows the load of a missing value |
+//! | [`core`](self::core) | Serves hits, and adds and removes entries |
 //! | [`store`] | The entries, and their eviction |
 //! | [`flight`] | Lets concurrent callers share a load |
 //! | [`load`] | Runs a load as a callee of its read lock, and ends its part in a deadlock |
@@ -17,7 +19,9 @@ mod error;
 mod flight;
 mod keyed;
 mod load;
+mod lookup;
 mod metrics;
+mod miss;
 mod single;
 mod store;
 mod write;
