@@ -58,6 +58,7 @@ pub use reentry::view::HoldView;
 pub use session::renewal::renew_one;
 pub use session::standby::OpenStandby;
 pub use session::ticket::{CacheRole, CacheStatus, EndedEntries, Ticket};
+pub use session::uncancellable::UncancellableWork;
 pub use session::{Session, SessionConfig};
 
 use crate::protocol::BackendHandle;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
-use lockwright::{Cache, Client, LoadError, LockError, Owner};
+use lockwright::{Cache, Client, LoadError, Lock, LockError, Owner};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{Backend, with_timeout};
@@ -375,7 +375,8 @@ async fn write_that_loses_its_lock_invalidates_again() -> Result {
     let ((cache, client, other), row) = (setup(8).await, Counter::default());
     let updated = row.clone();
     let commit = |_| sleep(9 * SECOND).map(move |()| Ok(updated.0.swap(1, SeqCst)));
-    let write = other.rw_lock("c:a").write().call_to_completion(commit);
+    let write =
+        Lock::all([other.rw_lock("c:a").write(), other.lock("b")]).call_to_completion(commit);
     let (written, early) = tokio::join!(write, async {
         sleep(SECOND).await;
         client
@@ -405,5 +406,93 @@ async fn abandoned_write_keeps_its_callers_locks_and_delays_close() -> Result {
     client.close().await;
     assert_eq!(commits.get(), 1);
     assert!(other.inspect("*").await?.is_empty());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_outlasts_close_keeps_its_lock() -> Result {
+    let (cache, client, other) = setup(8).await;
+    let write = (cache.write("a")).call_to_completion(|_| sleep(15 * SECOND).map(anyhow::Ok));
+    assert!(timeout(SECOND, write).await.is_err());
+    client.close().await;
+    assert!(other.lock("c:a").try_lock().await?.is_none());
+    assert!(other.lock("c:a").try_lock_for(35 * SECOND).await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_the_backend_cannot_confirm_is_no_success() -> Result {
+    let (cache, client, _) = setup(8).await;
+    let faults = client.faults()?;
+    let commit = |_| ready(Ok(())).inspect(move |_| faults.start_outage());
+    let written = cache.write("a").call_to_completion(commit).await;
+    assert!(matches!(written, Err(LockError::Interrupted { .. })));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_is_not_joined_after_a_disconnect() -> Result {
+    let ((cache, client, _), loads) = (setup(8).await, Counter::default());
+    let (cache, faults) = (cache.read_through_after(SECOND), client.faults()?);
+    let get = || cache.get_with("a", || loads.load(9 * SECOND));
+    let (before, after) = tokio::join!(get(), async {
+        sleep(SECOND).await;
+        faults.start_outage();
+        sleep(SECOND).await;
+        get().await
+    });
+    assert_eq!((*before?, *after?), (1, 2));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_removed_during_an_outage_are_released_afterwards() -> Result {
+    let (cache, client, other) = setup(100).await;
+    for key in 0..100 {
+        get_or(&cache, &key.to_string(), 1).await;
+    }
+    client.faults()?.start_outage();
+    cache.clear();
+    sleep(5 * SECOND).await;
+    client.faults()?.end_outage();
+    sleep(SECOND).await;
+    assert_eq!(other.inspect("c:*").await?, []);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_that_waits_for_an_unrelated_lock_still_fills_the_cache() -> Result {
+    for (wait, expected_loads) in [(2 * SECOND, 1), (9 * SECOND, 5)] {
+        let ((cache, client, other), loads) = (setup(8).await, Counter::default());
+        let pool = client.semaphore("pool", 1);
+        tokio::spawn(other.semaphore("pool", 1).await?.run(sleep(wait)));
+        let load = || {
+            let loads = loads.clone();
+            pool.with(move |_| loads.load(SECOND).map(|count| count.unwrap()))
+        };
+        let get = |_| cache.get_with("a", load);
+        for value in join_all((0..5).map(|n| client.lock(n.to_string()).with(get))).await {
+            value??;
+        }
+        assert_eq!((loads.get(), cache.entry_count()), (expected_loads, 1));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_does_not_stay_inside_the_lock_of_a_caller_that_gave_up() -> Result {
+    let ((cache, client, _), loads) = (setup(8).await, Counter::default());
+    let (ledger, counter) = (client.lock("ledger"), loads.clone());
+    let load = || {
+        ledger.call(|_| {
+            sleep(2 * SECOND).then(move |()| counter.load(MILLI).err_into::<anyhow::Error>())
+        })
+    };
+    let work = async |_| {
+        assert!(timeout(SECOND, cache.get_with("a", load)).await.is_err());
+        sleep(5 * SECOND).await;
+    };
+    ledger.with(work).await?;
+    assert_eq!(loads.get(), 0);
     Ok(())
 }

@@ -108,6 +108,12 @@ impl Frames {
         self.running().next().is_some()
     }
 
+    /// Returns whether a call on this path, other than a load, holds a lock that callees re-enter.
+    pub fn has_reentrant_caller(&self) -> bool {
+        let callers = self.running().filter(|frame| frame.load.is_none());
+        (callers.flat_map(|frame| &frame.views)).any(|view| !view.kind.is_semaphore())
+    }
+
     /// Returns the cache loads on this path.
     pub fn loads(&self) -> impl Iterator<Item = &Load> {
         self.running().filter_map(|frame| frame.load.as_deref())

@@ -42,6 +42,13 @@ impl Load {
         waits.iter().any(|wait| wait.strong_count() > 0)
     }
 
+    /// Returns whether the load waits for a lock whose name satisfies `predicate`.
+    pub fn awaits_lock(&self, predicate: impl Fn(&str) -> bool) -> bool {
+        let waits = self.waits.lock_unpoisoned().clone();
+        let mut waits = waits.iter().filter_map(Weak::upgrade);
+        waits.any(|wait| matches!(&wait.awaited, Awaited::Lock(name) if predicate(name)))
+    }
+
     /// Returns a lock that the load has been waiting for since at least `limit` ago.
     pub fn lock_awaited_for(&self, limit: Duration) -> Option<String> {
         let waits = self.waits.lock_unpoisoned();

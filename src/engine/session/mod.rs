@@ -8,6 +8,7 @@ pub mod renewal;
 pub mod revoker;
 pub mod standby;
 pub mod ticket;
+pub mod uncancellable;
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -18,7 +19,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use self::exit::Exit;
@@ -73,8 +74,9 @@ pub struct Session {
     early_renewals: UnboundedSender<EarlyRenewal>,
     standby: Standby,
     revoker: Arc<Revoker>,
-    /// Has a receiver for each piece of work that `close` lets finish.
-    uncancellable_work: watch::Sender<()>,
+    /// Limits the retries of covered releases that have failed for a while.
+    slow_releases: Arc<Semaphore>,
+    uncancellable_work: uncancellable::RunningWork,
     handshake: Handshake,
     exit: Exit,
     pub(in crate::engine) failures: FailureLog,
@@ -106,7 +108,8 @@ impl Session {
             early_renewals,
             standby: Standby::new(),
             revoker: Arc::default(),
-            uncancellable_work: watch::Sender::new(()),
+            slow_releases: Arc::new(Semaphore::new(release::MAX_SLOW_RETRIES)),
+            uncancellable_work: watch::Sender::default(),
             handshake: Handshake::default(),
             exit: Exit::new(),
             failures: FailureLog::default(),

@@ -2,13 +2,14 @@
 
 use std::mem;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use tokio::sync::Semaphore;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,9 +22,10 @@ use crate::runtime::{enter_durable_timers, is_thread_exiting, with_timers};
 /// A refusal usually lasts until an operator acts, so its retries slow down to this interval.
 const MAX_REFUSED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A cache can release thousands of covered holds at once during an outage. One that is left behind
-/// is revoked as an orphan when a writer waits for it.
+/// A cache can release thousands of covered holds at once during an outage. So after this long,
+/// only [`MAX_SLOW_RETRIES`] of them are retried at a time.
 const COVERED_RETRY_TIME: Duration = Duration::from_millis(500);
+pub(super) const MAX_SLOW_RETRIES: usize = 16;
 
 /// A release that has been sent. If dropped, it continues in the background.
 ///
@@ -91,11 +93,6 @@ impl Session {
         }
     }
 
-    /// Makes `close` wait until the result is dropped, for up to `unavailable_after`.
-    pub fn delay_close(&self) -> impl Send + use<> {
-        self.uncancellable_work.subscribe()
-    }
-
     /// Closes the client and releases every ticket, waiting up to `unavailable_after`.
     pub async fn close(self: &Arc<Self>) {
         if self.uncancellable_work.is_closed() {
@@ -103,8 +100,7 @@ impl Session {
         }
         let session = self.clone();
         let closing = self.runtime.spawn(async move {
-            let finished = session.uncancellable_work.closed();
-            let _ = timeout(session.config.unavailable_after, finished).await;
+            session.let_uncancellable_work_finish().await;
             session.close_now().await;
         });
         // Fails only if the runtime shuts down, which closes the client too.
@@ -197,7 +193,25 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
             .call(Operation::Release, &ticket.request)
             .await;
     }
+    if ticket.is_covered() && matches!(reply, Err(BackendError::Transient(_))) {
+        let (weak, turns) = (Arc::downgrade(&session), session.slow_releases.clone());
+        (session.runtime).spawn(retry_slowly(weak, turns, ticket));
+    }
     reply
+}
+
+/// The ticket is no longer registered, so it is revoked as an orphan if a writer reports it sooner.
+/// Not every backend repeats that report.
+async fn retry_slowly(session: Weak<Session>, turns: Arc<Semaphore>, ticket: Arc<Ticket>) {
+    let started = Instant::now();
+    while let Ok(_turn) = turns.acquire().await
+        && started.elapsed() < ticket.request.lease
+        && let Some(backend) = session.upgrade().map(|session| session.backend.clone())
+        && let Err(BackendError::Transient(_)) =
+            backend.call(Operation::Release, &ticket.request).await
+    {
+        sleep(RETRY_DELAY).await;
+    }
 }
 
 impl Future for PendingRelease {

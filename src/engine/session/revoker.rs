@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Session;
 use super::ticket::Ticket;
 use crate::protocol::volume::CoveredHold;
-use crate::protocol::{Feature, Kind, Operation, Reply, Request, Result, TicketTags};
+use crate::protocol::{BackendError, Feature, Kind, Operation, Reply, Request, Result, TicketTags};
 use crate::sync::MutexExt;
 
 /// How long a write lock waits before the first check. A live cache releases sooner.
@@ -52,6 +52,14 @@ struct State {
     blocked: BTreeMap<Arc<str>, Blocked>,
     /// When the task looks at `blocked` next. `None` if it is not running.
     next_pass: Option<Instant>,
+    revoked_at: Option<Instant>,
+}
+
+impl State {
+    /// A crashed reader leaves many holds, which a writer of several keys meets one after another.
+    fn is_cleaning_up(&self) -> bool {
+        (self.revoked_at).is_some_and(|revoked_at| revoked_at.elapsed() < CHECK_INTERVAL)
+    }
 }
 
 struct Blocked {
@@ -89,12 +97,13 @@ impl Session {
         let is_head = reply == Reply::Queued { position: 0 };
         let interval = CHECK_INTERVAL.min(ticket.request.lease / 4)
             + INTERVAL_PER_POSITION * u32::try_from(waiters_ahead).unwrap_or(u32::MAX);
+        let mut state = self.revoker.state.lock_unpoisoned();
         let delay = match kind {
+            _ if is_head && state.is_cleaning_up() => Duration::ZERO,
             Kind::Write if is_head => FIRST_CHECK,
             _ => interval,
         };
         let mut check_at = Instant::now() + delay;
-        let mut state = self.revoker.state.lock_unpoisoned();
         match state.blocked.get(&ticket.request.lock) {
             Some(known) if (known.is_head || !is_head) && known.ticket.is_waiting() => return,
             // A series of short waits must not postpone the check forever.
@@ -183,15 +192,19 @@ async fn check(session: Arc<Session>, lock: Arc<str>) {
 async fn revoke_uncovered(session: &Arc<Session>, lock: &str) -> Result<bool> {
     let mut holds = covered_holds(session, lock).await?;
     let mut previous_count = usize::MAX;
-    while holds.len() > FEW_HOLDS && holds.len() < previous_count {
+    let is_cleaning_up = session.revoker.state.lock_unpoisoned().is_cleaning_up();
+    while !is_cleaning_up && holds.len() > FEW_HOLDS && holds.len() < previous_count {
         previous_count = holds.len();
         sleep(RELEASE_TIME).await;
         holds = covered_holds(session, lock).await?;
     }
     let revocations = holds.iter().map(async |Hold { ticket, volume }| {
         let request = Request::for_ticket(lock, ticket);
-        has_ended(session, volume).await
-            && (session.backend.call(Operation::Revoke, &request).await).is_ok()
+        if !has_ended(session, volume).await {
+            return false;
+        }
+        session.revoker.state.lock_unpoisoned().revoked_at = Some(Instant::now());
+        (session.backend.call(Operation::Revoke, &request).await).is_ok()
     });
     Ok(!join_all(revocations).await.contains(&false))
 }
@@ -203,8 +216,9 @@ struct Hold {
 
 async fn covered_holds(session: &Session, lock: &str) -> Result<Vec<Hold>> {
     let info = session.backend.inspect_one(lock).await?;
-    let holders = info.into_iter().flat_map(|info| info.holders);
-    let holds = holders.filter_map(|holder| {
+    // A lock that has a waiter is omitted only while its cluster slot migrates.
+    let info = info.ok_or_else(|| BackendError::transient("the lock is not listed"))?;
+    let holds = info.holders.into_iter().filter_map(|holder| {
         Some(Hold {
             volume: CoveredHold::parse(lock, &holder.ticket)?.volume,
             ticket: holder.ticket,

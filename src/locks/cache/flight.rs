@@ -1,6 +1,6 @@
 //! The loads in progress. The first caller for a key leads its *flight*, and the others follow.
 //!
-//! A caller joins only while the load has not started, or still holds its read lock. So no write
+//! A caller joins only while the load has not started, or is known to hold its read lock. So no write
 //! can have completed between the start of a load and that of a call which receives its result.
 
 use std::any::Any;
@@ -10,16 +10,19 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::engine::{Awaited, Frames, GuardPart, HoldView, Load};
+use crate::engine::{Awaited, Frames, HoldView, Load};
 use crate::error::LockError;
 use crate::locks::lock::Lock;
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
 
-/// How long a caller that holds locks follows a load that may be waiting for them.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How often a caller that holds locks checks whether the load is waiting for one of them.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After this long, any wait of the load may be one for the caller, by way of other holders.
+const PATIENCE: Duration = Duration::from_secs(3);
 
 /// A load's error. Callers of one key can have different error types.
 pub type SharedError = Arc<dyn Any + Send + Sync>;
@@ -61,9 +64,9 @@ pub enum Followed<T> {
     Finished(Outcome<T>),
     /// There will be no outcome to share.
     Abandoned,
-    /// The load may be waiting for this caller, which has to run its own under this part of the
-    /// same read lock. A new one could queue behind a writer that waits for that load.
-    Blocked(GuardPart),
+    /// The load may be waiting for this caller, which has to run its own. This is the load's read
+    /// lock, which the caller must share if a writer waits for it.
+    Blocked(HoldView),
 }
 
 impl<T> Flights<T> {
@@ -153,26 +156,32 @@ impl<T> Follower<T> {
         outcome.map_or(Followed::Abandoned, Followed::Finished)
     }
 
-    /// Returns `None` once the flight has ended. If the load is blocked, returns a part of its read
+    /// Returns `None` once the flight has ended. If the load is blocked, returns its read
     /// lock, if it has one. A load that waits for nothing but its data is never abandoned.
-    async fn wait_unless_blocked(&mut self, read: &Lock) -> Option<Option<GuardPart>> {
+    async fn wait_unless_blocked(&mut self, read: &Lock) -> Option<Option<HoldView>> {
         let _following = Frames::record_wait(|| Awaited::OtherLoad);
         let mut acquiring = Frames::record_wait(|| Awaited::Lock(read.display_name()));
+        let since = Instant::now();
+        let is_held_by_caller = |name: &str| Frames::find(name, |_, _| Some(())).is_some();
         loop {
-            timeout(PATIENCE, self.outcome.changed()).await.err()?;
+            timeout(CHECK_INTERVAL, self.outcome.changed())
+                .await
+                .err()?;
             let Some(Started { load, read }) = self.started.get() else {
                 continue;
             };
             acquiring.take();
-            if load.is_waiting() {
-                return Some(read.as_ref().and_then(GuardPart::share));
+            if load.awaits_lock(is_held_by_caller)
+                || (since.elapsed() >= PATIENCE && load.is_waiting())
+            {
+                return Some(read.clone());
             }
         }
     }
 
     fn is_joinable(&self) -> bool {
-        let holds_lock = |started: &Started| started.read.as_ref().is_some_and(HoldView::is_held);
-        self.started.get().is_none_or(holds_lock)
+        let is_trusted = |read: &HoldView| read.is_held() && !read.ticket().needs_revalidation();
+        (self.started.get()).is_none_or(|started| started.read.as_ref().is_some_and(is_trusted))
     }
 }
 

@@ -53,7 +53,7 @@ impl<T> Cache<T> {
     }
 
     /// Sets the lease of the cache's locks, which bounds how long a crashed reader blocks writers.
-    /// See [`Lock::lease`].
+    /// See [`Lock::lease`]. Writers of an earlier release wait for up to ten minutes.
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);
@@ -106,6 +106,9 @@ impl<T> Cache<T> {
     ///
     /// A shared load runs in a task on the client's runtime. Once started, it finishes and fills the
     /// cache even if every caller has given up, so give it a timeout of its own.
+    ///
+    /// A load that can re-enter a lock of its caller is cancelled with that caller instead, like any
+    /// callee, and the next caller runs its own.
     #[doc(alias = "try_get_with")]
     pub fn get_with<E, Fut>(
         &self,
@@ -124,7 +127,8 @@ impl<T> Cache<T> {
     /// is not polled.
     ///
     /// **`load` must not read before it is polled**, as `spawn_blocking(query)` would: that value
-    /// predates the lock. If `load` fails, the next caller runs its own.
+    /// predates the lock. If `load` fails, the next caller runs its own. A cache that only uses this
+    /// method frees an invalidated value at its next lookup.
     ///
     /// # Errors
     ///

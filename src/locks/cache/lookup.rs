@@ -14,6 +14,7 @@ use super::core::{Core, Options};
 use super::error::LoadError;
 use super::flight::SharedError;
 use super::miss::{Miss, Next};
+use crate::engine::Frames;
 use crate::error::LockError;
 
 impl<T> Core<T> {
@@ -64,10 +65,11 @@ impl<T> Core<T> {
                 Next::Failed(error) => return Err(LoadError::Load(error)),
                 Next::Load(job) => job,
             };
-            let is_shared = job.is_shared();
+            // A load that outlived its caller's wait would be inside the caller's locks beside it.
+            let may_detach = job.is_shared() && !Frames::current().has_reentrant_caller();
             let load = job.start(load).map_err(Arc::new);
             let run = job.run(load, |error| Some(error.clone() as SharedError));
-            if !is_shared {
+            if !may_detach {
                 return run.await?.map_err(LoadError::Load);
             }
             let task = self.locks.session().runtime.spawn(run.in_current_span());

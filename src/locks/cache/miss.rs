@@ -91,8 +91,20 @@ impl<'a, T> Miss<'a, T> {
                         return Ok(Next::Failed(error));
                     }
                 }
-                Followed::Blocked(part) => {
-                    return Ok(Next::Load(self.job(Some(self.guard(part)), None)));
+                Followed::Blocked(read) => {
+                    // A shared lock could not be cached, which matters only if no writer waits.
+                    let own = self
+                        .read
+                        .clone()
+                        .dedicated()
+                        .try_lock()
+                        .await
+                        .ok()
+                        .flatten();
+                    let shared = || GuardPart::share(&read).map(|part| self.guard(part));
+                    if let Some(guard) = own.or_else(shared) {
+                        return Ok(Next::Load(self.job(Some(guard), None)));
+                    }
                 }
                 Followed::Abandoned => {}
             }
@@ -242,7 +254,7 @@ impl<T> Job<T> {
         };
         let outcome = match &result {
             Ok(Ok(value)) => {
-                if let Some(guard) = guard {
+                if let Some(guard) = guard.filter(|_| !is_lost) {
                     self.core.insert(&leader, value, guard, self.started_at);
                 }
                 Some(Outcome::Value(value.clone()))

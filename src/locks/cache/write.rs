@@ -3,15 +3,17 @@
 //! Cancelling a future does not cancel a `COMMIT` that is on its way. If the write lock ended in
 //! between, a cache could load the old value and keep it indefinitely.
 
-use std::panic;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, join_all};
 use tokio::time::sleep;
 use tracing::Instrument;
 
-use crate::engine::{Frames, Runner, renew_one};
-use crate::error::LockError;
+use crate::engine::{Frames, GuardPart, HoldView, Runner, UncancellableWork, renew_one};
+use crate::error::{LockError, WithError};
 use crate::locks::call::flatten;
 use crate::locks::call_path::CallPath;
 use crate::locks::guard::Guard;
@@ -28,8 +30,9 @@ impl Lock {
     /// own, and the lock stays held until then. Use this to change cached data.
     ///
     /// `work` is not cancelled if the lock is lost, so it should use the fencing token. Caches can
-    /// then load the old value before the change is committed. A write lock is therefore acquired
-    /// once more afterwards, as soon as the backend allows, which invalidates them again.
+    /// then load the old value before the change is committed. The lock is therefore acquired once
+    /// more afterwards, as soon as the backend allows, which invalidates them again. To detect every
+    /// such loss, the result is returned only after a renewal, or else the end of the lease.
     ///
     /// # Errors
     ///
@@ -43,7 +46,8 @@ impl Lock {
     ///
     /// If the future is dropped while it waits for the lock, `work` is never called. After that,
     /// dropping it only discards the result. The locks of the enclosing calls stay held too, and
-    /// [`Client::close`](crate::Client::close) waits for the work.
+    /// [`Client::close`](crate::Client::close) waits for the work, for up to `unavailable_after`. If
+    /// the work outlasts that, or the runtime shuts down, the lock is held until its lease ends.
     ///
     /// # Examples
     ///
@@ -72,33 +76,25 @@ impl Lock {
         async move {
             let guard = lock.lock().await.map_err(|error| lock.explain(error))?;
             let session = guard.session().clone();
-            let (name, close_delay) = (guard.shared_name(), session.delay_close());
+            let name = guard.shared_name();
             for part in &guard.parts {
                 part.set_runner(Runner::Blocking);
             }
             let callers = Frames::current().pin();
             let scope = Scope::new(guard, callers.frames());
             let work = scope.start(|held| CallPath::current().scope(work(held)));
-            let outer = callers.views().cloned().collect();
+            let outer: Vec<_> = callers.views().cloned().collect();
+            let own = scope.guard().parts.iter().map(GuardPart::view);
+            let tickets = own.chain(&outer).map(HoldView::pin_ticket).collect();
             let work = work.map(|work| uninterrupted::run(work, scope.guard(), outer));
-            let complete = async move {
-                let output = match work {
-                    Some(work) => Some(work.await),
-                    None => None,
-                };
-                let is_write = lock.options.kind == Kind::Write && output.is_some();
-                let may_be_stale = is_write && !is_confirmed(scope.guard()).await;
-                let entries = scope.guard().entries.clone();
-                let result = scope.finish(output).await;
+            // A tuple is dropped in order, even if the task never runs.
+            let running = (work, session.begin_uncancellable(tickets), scope);
+            let completion = async move {
+                let result = complete(running).await;
                 drop(callers);
-                if may_be_stale {
-                    let writes = entries.into_iter().map(|it| Lock::new(Kind::Write, [it]));
-                    let invalidations = join_all(writes.map(invalidate));
-                    tokio::spawn(async move { (invalidations.await, close_delay) });
-                }
                 result
             };
-            let task = session.runtime.spawn(complete.in_current_span());
+            let task = session.runtime.spawn(completion.in_current_span());
             match task.await.map_err(|error| error.try_into_panic()) {
                 Ok(result) => flatten(result, &name),
                 Err(Ok(payload)) => panic::resume_unwind(payload),
@@ -108,18 +104,48 @@ impl Lock {
     }
 }
 
-/// Asks the backend whether the lock has been held up to now. A release cannot tell: the reply to
-/// its retry is the same whether the first attempt succeeded or the server has restarted.
-async fn is_confirmed(guard: &Guard) -> bool {
-    let renewals = guard.parts.iter().map(async |part| {
-        let renewed = renew_one(guard.session(), &part.view().pin_ticket(), None).await;
-        matches!(renewed, Ok(Some(_)))
-    });
-    guard.is_held() && !join_all(renewals).await.contains(&false)
+async fn complete<Fut: Future>(
+    mut running: (Option<Fut>, UncancellableWork, Scope),
+) -> Result<Fut::Output, WithError<Fut::Output>> {
+    let work = running
+        .0
+        .take()
+        .map(|work| AssertUnwindSafe(work).catch_unwind());
+    let output = OptionFuture::from(work).await;
+    let (_, mut uncancellable, scope) = running;
+    uncancellable.finish();
+
+    let guard = scope.guard();
+    let exclusive: Vec<_> = (guard.parts.iter().zip(&guard.entries))
+        .filter(|(part, _)| matches!(part.view().kind, Kind::Write | Kind::Exclusive | Kind::Fair))
+        .collect();
+    join_all(exclusive.iter().map(|(part, _)| confirm(guard, part))).await;
+    let relocks: Vec<_> = (exclusive.into_iter())
+        .filter(|_| output.is_some() && !guard.is_held())
+        .map(|(part, entry)| relock(Lock::new(part.view().kind, [entry.clone()])))
+        .collect();
+    // `close` also waits for these, or else for the release below.
+    let uncancellable = Arc::new(uncancellable);
+    if !relocks.is_empty() {
+        let close_delay = uncancellable.clone();
+        tokio::spawn(join_all(relocks).map(|_| drop(close_delay)));
+    }
+    let output = output.map(|output| output.unwrap_or_else(|panic| panic::resume_unwind(panic)));
+    scope.finish(output).await
 }
 
-async fn invalidate(write: Lock) {
-    while let Err(LockError::Unavailable(_)) = write.lock().await {
+/// Completes when the backend has confirmed the hold, or it is lost. A release cannot tell: the
+/// reply to its retry is the same whether the first attempt succeeded or the server has restarted.
+async fn confirm(guard: &Guard, part: &GuardPart) {
+    let view = part.view();
+    while view.is_held() && (renew_one(guard.session(), &view.pin_ticket(), None).await).is_err() {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Makes every cache drop what it has loaded since the lock was lost.
+async fn relock(lock: Lock) {
+    while let Err(LockError::Unavailable(_)) = lock.lock().await {
         sleep(RETRY_INTERVAL).await;
     }
 }

@@ -18,6 +18,7 @@ use crate::support::time::with_timeout;
 const GET: &str = "GET /prices/boots";
 const PUT: &str = "PUT /prices/boots";
 const NAME: &str = "prices:boots";
+const COMMIT_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 struct Fleet {
@@ -40,7 +41,7 @@ impl Fleet {
             readers.push(Instance::start_with(&url, Some(postgres.url())).await?);
         }
         call(writer.port, PUT, "1").await?;
-        slow_link.delay(Duration::from_secs(1));
+        slow_link.delay(COMMIT_DELAY);
         Ok(Self {
             writer,
             readers,
@@ -57,7 +58,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Sends a write, and disconnects once it has the lock.
+    /// Sends a write, and disconnects once it has the lock. A writer that has not yet learned of
+    /// that is cancelled, and writes nothing.
     async fn abandon_write(&self, price: u64) -> Result {
         let (mut stream, body) = (
             TcpStream::connect(("127.0.0.1", self.writer.port)).await?,
@@ -77,6 +79,7 @@ impl Fleet {
                     .flat_map(|it| &it.holders)
                     .any(|it| !it.is_read);
                 if is_held || self.database.fenced(NAME).get().await?.as_ref() == Some(&body) {
+                    sleep(COMMIT_DELAY / 10).await;
                     return Ok(());
                 }
                 sleep(POLL_INTERVAL).await;
@@ -85,15 +88,30 @@ impl Fleet {
         .await
     }
 
+    /// Returns the price in the database, once a commit that is on its way has had time to arrive.
+    async fn settled_price(&self) -> Result<u64> {
+        sleep(COMMIT_DELAY).await;
+        let price = self.database.fenced(NAME).get().await?;
+        Ok(price.unwrap_or_default().parse()?)
+    }
+
+    async fn read_during_abandoned_write(&self, price: u64) -> Result {
+        loop {
+            self.abandon_write(price).await?;
+            let read = call(self.readers[0].port, GET, "").await?;
+            assert_eq!(read, self.settled_price().await?);
+            if read == price {
+                return self.assert_price(price).await;
+            }
+        }
+    }
+
     async fn survive_disconnects_and_a_killed_reader(&mut self) -> Result {
         self.assert_price(1).await?;
-        for price in [2, 3] {
-            self.abandon_write(price).await?;
-            self.assert_price(price).await?;
-        }
+        with_timeout("a write", self.read_during_abandoned_write(2)).await?;
+        with_timeout("a write", self.read_during_abandoned_write(3)).await?;
         self.readers.remove(0).process.kill().await?;
-        self.abandon_write(4).await?;
-        self.assert_price(4).await
+        with_timeout("a write", self.read_during_abandoned_write(4)).await
     }
 }
 
@@ -110,8 +128,16 @@ async fn no_stale_price_with_locks_in_redis() -> Result {
     fleet.assert_price(5).await?;
 
     // Nor of this writer, so the reader can cache the old price until the writer invalidates it.
-    fleet.abandon_write(6).await?;
-    redis.restart();
+    with_timeout("a write", async {
+        while fleet.database.fenced(NAME).get().await?.as_deref() != Some("6") {
+            fleet.abandon_write(6).await?;
+            redis.restart();
+            request(fleet.readers[0].port, GET, JSON, "").await?;
+            fleet.settled_price().await?;
+        }
+        anyhow::Ok(())
+    })
+    .await?;
     with_timeout("the new price", async {
         while request(fleet.readers[0].port, GET, JSON, "").await?.body != "6" {
             sleep(POLL_INTERVAL).await;

@@ -70,6 +70,11 @@ impl Ticket {
         self.cache_role.get().is_some()
     }
 
+    /// Returns whether the connection was lost, and no renewal has confirmed the hold since.
+    pub fn needs_revalidation(&self) -> bool {
+        self.state.lock_unpoisoned().needs_revalidation
+    }
+
     pub fn is_volume(&self) -> bool {
         matches!(self.cache_role.get(), Some(CacheRole::Volume))
     }

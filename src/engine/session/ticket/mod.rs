@@ -218,12 +218,11 @@ impl Ticket {
     /// Contention can no longer be observed, so stop sharing the hold or serving its cached value.
     pub fn on_disconnected(&self) {
         self.update(|state, now| {
-            if state.is_cached() {
+            if self.serves_cache() {
                 state.unconfirmed_at = Some(now);
                 state.needs_revalidation = true;
-            } else {
-                state.is_contended = true;
             }
+            state.is_contended |= !state.is_cached();
         });
     }
 
@@ -231,7 +230,7 @@ impl Ticket {
     pub fn mark_unconfirmed(&self) {
         self.update(|state, now| {
             state.unconfirmed_at = Some(now);
-            state.needs_revalidation = state.is_cached();
+            state.needs_revalidation = self.serves_cache();
             if state.user.is_none()
                 && let Phase::Held(lease) = &mut state.phase
             {
