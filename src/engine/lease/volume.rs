@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::hold::Hold;
 use crate::engine::session::Session;
+use crate::engine::session::renewal::renew_one;
 use crate::engine::session::ticket::{CacheRole, EndedEntries};
 use crate::protocol::volume::{self, COVERED_LEASE};
 use crate::protocol::{Feature, Kind, Request, TicketTags};
@@ -66,7 +67,14 @@ impl Volumes {
             return None;
         }
         let Volume { number, hold, .. } = self.volume_for(session, lock, lease)?;
-        let volume = hold.await.filter(|volume| volume.ticket.is_held())?;
+        let volume = hold.await?;
+        // If the server has restarted, the load would lose its lock at the next renewal.
+        if volume.ticket.needs_revalidation() {
+            renew_one(session, &volume.ticket, None).await.ok()?;
+        }
+        if !volume.ticket.is_held() {
+            return None;
+        }
         let ticket = session.register_with(&TicketTags::default(), |id| {
             let id = volume::covered_ticket(&id, &self.cache, number);
             Request::new(lock.clone(), id.into(), Kind::Read, 1, COVERED_LEASE)
