@@ -77,7 +77,8 @@
 //! |---|---|
 //! | `fred` (default) | Redis and Valkey through fred: standalone, Sentinel, Cluster, Redlock and the Redisson format |
 //! | `redis` | The same through the `redis` crate, which takes precedence |
-//! | `tls` | TLS for Redis and Valkey, through rustls |
+//! | `tls` | TLS through rustls and ring |
+//! | `tls-aws-lc-rs` | TLS through rustls and aws-lc-rs. Choose the provider that the application already uses |
 //! | `postgres`, `mysql`, `etcd`, `zookeeper` | The backend of that name |
 //! | `metrics` | Wait times, hold times and losses, through the `metrics` crate |
 //! | `cli` | The `lockwright` command and its dashboard |

@@ -139,7 +139,10 @@ impl TlsOptions {
 /// Returns the process's default provider, or else the one that the Cargo feature names. rustls's
 /// own choice panics if an application links two providers.
 pub fn crypto_provider() -> Arc<CryptoProvider> {
-    #[allow(deprecated, reason = "ring needs only a C compiler to build")]
+    #[cfg(feature = "tls-aws-lc-rs")]
+    let built_in = crypto::aws_lc_rs::default_provider;
+    #[cfg(not(feature = "tls-aws-lc-rs"))]
+    #[allow(deprecated, reason = "the released `tls` feature selects ring")]
     let built_in = crypto::ring::default_provider;
     (CryptoProvider::get_default().cloned()).unwrap_or_else(|| Arc::new(built_in()))
 }

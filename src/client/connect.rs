@@ -58,7 +58,7 @@ const MAX_HOST_NAME_LEN: usize = 48;
 /// | `zookeeper://host1,host2,host3/path` | ZooKeeper, below an optional path | `zookeeper` |
 /// | `memory://`, `memory://name` | In-process, for tests | |
 ///
-/// * **TLS** requires the `tls` feature. Use `etcds`, `zookeepers`, `rediss`,
+/// * **TLS** requires the `tls` or `tls-aws-lc-rs` feature. Use `etcds`, `zookeepers`, `rediss`,
 ///   `valkeys`, `rediss-sentinel`,
 ///   `rediss-cluster`, `redlocks`, `redissons` or `redissons-sentinel`.
 /// * **Redlock** clients must all use the same host names and the same lease. A server votes only
