@@ -68,4 +68,10 @@ mod with_e20b9cf {
         use e20b9cf as released;
         include!("many_readers.rs");
     }
+
+    mod job_runners {
+        use e20b9cf as released;
+        include!("job_runners.rs");
+        on_redis_and!(postgres, mysql);
+    }
 }
