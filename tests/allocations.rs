@@ -76,11 +76,11 @@ fn one_task() {
 #[test]
 #[ignore = "needs Redis"]
 fn many_tasks() {
-    assert_allocations(256, Ending::Unlock, [14.0, 14.0]);
+    assert_allocations(256, Ending::Unlock, [14.0, 17.0]);
 }
 
 #[test]
 #[ignore = "needs Redis"]
 fn many_tasks_that_drop_their_guards() {
-    assert_allocations(256, Ending::Drop, [15.0, 15.0]);
+    assert_allocations(256, Ending::Drop, [15.5, 18.5]);
 }

@@ -47,10 +47,10 @@ pub fn unexpected_reply(text: &str) -> BackendError {
 
 fn parse_reply(text: &str, lease: Duration) -> Option<Reply> {
     if let Some(grant) = text.strip_prefix("granted ") {
-        let (token, flag) = grant.split_at_checked(grant.len().checked_sub(2)?)?;
+        let (token, flag) = grant.rsplit_once(' ')?;
         return Some(Reply::Granted(Grant {
             token: token.parse().ok()?,
-            is_contended: flag.strip_prefix(' ')? == "1",
+            is_contended: flag == "1",
             lease,
         }));
     }
