@@ -16,6 +16,9 @@ use crate::runtime;
 /// The longest pause between two passes. With a short lease it is a quarter of the lease.
 pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often per lease, at least, a pass includes the holds that a volume lease covers.
+const COVERED_PASSES_PER_LEASE: u32 = 6;
+
 pub fn spawn(session: &Arc<Session>, early_renewals: UnboundedReceiver<EarlyRenewal>) {
     let watchdog = Watchdog {
         session: Arc::downgrade(session),
@@ -50,25 +53,37 @@ struct Watchdog {
 
 impl Watchdog {
     async fn run(mut self) {
+        let mut covered_at = Instant::now();
         loop {
-            let period = WATCHDOG_INTERVAL.min(*self.shortest_lease.borrow_and_update() / 4);
-            let next_pass = Instant::now() + period;
+            let (lease, now) = (*self.shortest_lease.borrow_and_update(), Instant::now());
+            let period = WATCHDOG_INTERVAL.min(lease / 4);
+            let next_pass = now + period;
             let Some(session) = self.session.upgrade() else {
                 return;
             };
             session.expect_watchdog_within(period);
-            session.for_each_ticket(Ticket::follow_volume);
             session.failures.flush();
+            // A cache's entries are many, and only have to follow each renewal of their volume lease.
+            let includes_covered = next_pass - covered_at > lease / COVERED_PASSES_PER_LEASE;
+            if includes_covered {
+                covered_at = now;
+            }
+            let mut due = session.tickets_where(|ticket| {
+                (includes_covered || !ticket.is_covered()) && {
+                    ticket.follow_volume();
+                    ticket.is_overdue() || ticket.needs_renewal(period)
+                }
+            });
             // The guard of an overdue hold may live on, but must not block other clients.
-            for ticket in session.tickets_where(Ticket::is_overdue) {
-                session.release(&ticket);
+            for ticket in due.iter().filter(|ticket| ticket.is_overdue()) {
+                session.release(ticket);
             }
             // Detect a dead server early: its replacement may grant our locks to other clients.
             if session.any_ticket(Ticket::is_in_use) {
                 session.backend.probe();
             }
             // Not awaited: an unresponsive shard must not delay the renewals on other shards.
-            let due = session.tickets_where(|ticket| {
+            due.retain(|ticket| {
                 ticket.needs_renewal(period) && !ticket.is_renewing.swap(true, Relaxed)
             });
             if !due.is_empty() {
