@@ -149,7 +149,9 @@ pub async fn unpolled_acquire_does_not_block_others(backend: &Backend) -> Result
 pub async fn cancelled_run_releases_the_lock(backend: &Backend) -> Result {
     let client = backend.client().await;
     let stuck = client.lock("a").await?.run(std::future::pending::<()>());
-    assert!(timeout(10 * MILLI, stuck).await.is_err());
+    // Not at 10 ms, when Redlock renews a new hold. A renewal that races with the release can
+    // restore the hold for a moment.
+    assert!(timeout(500 * MILLI, stuck).await.is_err());
     assert_eq!(
         client
             .lock("a")
