@@ -1,5 +1,7 @@
 //! The cost of `lock_all` and `lock_any` over many names.
 
+use lockwright::Lock;
+
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::connect;
 use crate::support::progress::while_rising;
@@ -61,7 +63,25 @@ async fn large_lock_all_stops_at_its_timeout() -> Result {
             .await?
             .is_none()
     );
-    let visited = server.connection().ok(&["DBSIZE"]).int();
-    assert!(visited < 1000, "{visited}");
+    let visited = server.command_calls(&["hset"]);
+    assert!((2..1000).contains(&visited), "{visited}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn failed_lock_all_returns_after_its_names_are_free() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    let (slow, other) = (connect(proxy.url()).await, connect(server.url()).await);
+    proxy.delay(30 * MILLI);
+    // The later name is amid concurrent attempts.
+    for blocked in ["00002", "00012"] {
+        let blocker = other.lock(blocked).await?;
+        let reads = Lock::all(names(20).map(|name| slow.rw_lock(name).read()));
+        assert!(reads.try_lock().await?.is_none());
+        assert_eq!(other.inspect("*").await?.len(), 1);
+        blocker.unlock().await?;
+    }
     Ok(())
 }

@@ -14,6 +14,7 @@ use crate::engine::acquire::table::LockEntry;
 use crate::engine::acquire::{Acquire, AcquireResult, LockOptions};
 use crate::engine::lease::hold::Hold;
 use crate::engine::local::claim::Claim;
+use crate::engine::reentry::part::Release;
 use crate::engine::session::RETRY_DELAY;
 use crate::error::LockError;
 use crate::protocol::ALL_PERMITS;
@@ -46,7 +47,7 @@ impl Member<'_> {
 
 /// The outcome of one pass over the names.
 enum Pass {
-    Complete(Partial),
+    Complete,
     BackedOff { waited: Duration },
     TimedOut,
 }
@@ -58,6 +59,8 @@ enum Pass {
 /// holds a later name and requests an earlier one. So a pass that waits too long for one name backs
 /// off and releases the others. The next pass allows twice as long as that wait took in the end,
 /// which prevents starvation.
+///
+/// When this returns `Ok(None)`, the names that it had acquired are free again.
 pub async fn acquire_all(
     entries: &[Arc<LockEntry>],
     options: &[LockOptions],
@@ -78,13 +81,12 @@ pub async fn acquire_all(
     }
     // Jitter keeps two deadlocked multi-locks from backing off in step.
     let mut backoff_timeout = INITIAL_BACKOFF_TIMEOUT.mul_f64(1.0 + fastrand::f64() / 4.0);
+    let shortest_lease = members.iter().map(Member::lease).min().unwrap_or_default();
     loop {
-        let pass = match atomically.take() {
-            Some(partial) => Pass::Complete(partial),
-            None => acquire_in_order(&members, cutoff, backoff_timeout).await?,
-        };
+        let mut partial = (atomically.take()).unwrap_or_else(|| Partial::new(shortest_lease));
+        let pass = acquire_in_order(&mut partial, &members, cutoff, backoff_timeout).await?;
         match pass {
-            Pass::Complete(mut partial) => {
+            Pass::Complete => {
                 let views: Vec<_> = partial.parts.iter().map(|it| it.view().clone()).collect();
                 let views: Vec<_> = views.iter().collect();
                 let token = partial
@@ -95,8 +97,14 @@ pub async fn acquire_all(
                 }
                 sleep(RETRY_DELAY).await;
             }
-            Pass::BackedOff { waited } => backoff_timeout = waited * 2,
-            Pass::TimedOut => return Ok(None),
+            Pass::BackedOff { waited } => {
+                backoff_timeout = waited * 2;
+                partial.release().await;
+            }
+            Pass::TimedOut => {
+                partial.release().await;
+                return Ok(None);
+            }
         }
         if Instant::now() >= deadline {
             return Ok(None);
@@ -126,18 +134,18 @@ async fn try_atomically(members: &[Member<'_>]) -> Result<Option<Partial>, LockE
     Ok(Some(partial))
 }
 
+/// Adds the names that `partial` lacks.
 async fn acquire_in_order(
+    partial: &mut Partial,
     members: &[Member<'_>],
     cutoff: Option<Instant>,
     backoff_timeout: Duration,
 ) -> Result<Pass, LockError> {
-    let shortest_lease = members.iter().map(Member::lease).min();
-    let mut partial = Partial::new(shortest_lease.unwrap_or_default());
     let deadline = cutoff.unwrap_or_else(Instant::now);
     loop {
         if partial.parts.len() >= SEQUENTIAL_NAMES {
             let missing = &members[partial.parts.len()..];
-            add_free_prefix(&mut partial, missing, cutoff).await;
+            add_free_prefix(partial, missing, cutoff).await;
             if partial.parts.len() < members.len() && has_passed(cutoff) {
                 return Ok(Pass::TimedOut);
             }
@@ -161,9 +169,9 @@ async fn acquire_in_order(
             // The other names are now out of order, so they must not be waited for.
             let mut others = members.to_vec();
             others.retain(|other| !Arc::ptr_eq(other.entry, member.entry));
-            add_free_prefix(&mut partial, &others, cutoff).await;
+            add_free_prefix(partial, &others, cutoff).await;
             return Ok(if partial.parts.len() == members.len() {
-                Pass::Complete(partial)
+                Pass::Complete
             } else {
                 Pass::BackedOff {
                     waited: started.elapsed(),
@@ -175,7 +183,7 @@ async fn acquire_in_order(
         };
         partial.push(next);
     }
-    Ok(Pass::Complete(partial))
+    Ok(Pass::Complete)
 }
 
 fn has_passed(cutoff: Option<Instant>) -> bool {
@@ -198,8 +206,13 @@ async fn add_free_prefix(
             part.make_provisional(member.lease());
             Some(part)
         }));
-        for part in partial.hold_during(attempts).await {
-            let Some(part) = part else { return };
+        let mut attempts = partial.hold_during(attempts).await.into_iter();
+        while let Some(attempt) = attempts.next() {
+            let Some(part) = attempt else {
+                let surplus = Release::Parts(attempts.flatten().collect());
+                let _ = partial.hold_during(surplus.wait()).await;
+                return;
+            };
             partial.push(part);
         }
         members = rest;

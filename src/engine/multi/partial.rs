@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::engine::reentry::part::GuardPart;
+use crate::engine::reentry::part::{GuardPart, Release};
 
 /// Its parts expire after one lease if the future that owns it is no longer polled.
 pub struct Partial {
@@ -47,6 +47,12 @@ impl Partial {
             }
             self.next_extension = Instant::now() + self.lease / 3;
         }
+    }
+
+    /// Releases the parts, and waits until others can acquire them.
+    pub async fn release(self) {
+        // The caller never had these names, so their loss is of no consequence.
+        let _ = Release::Parts(self.parts).wait().await;
     }
 
     /// Returns `None` if a name has been lost.

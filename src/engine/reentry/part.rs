@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout};
 
 use super::holding::{Entered, Holding};
@@ -36,6 +36,8 @@ pub enum Release {
     Several(Vec<Hold>),
     /// The holding is becoming a read lock.
     Conversion(Arc<Holding>),
+    /// The parts of a multi-lock, which have yet to end.
+    Parts(Vec<GuardPart>),
 }
 
 impl GuardPart {
@@ -251,6 +253,22 @@ impl Release {
                     _ => Ok(()),
                 }
             }
+            Self::Parts(parts) => Self::wait_for_parts(parts).await,
         }
+    }
+
+    fn wait_for_parts(parts: Vec<GuardPart>) -> BoxFuture<'static, Result<(), Lost>> {
+        let mut outcome = Ok(());
+        let mut releases = Vec::new();
+        for part in parts {
+            match part.end() {
+                Ok(release) => releases.extend(release),
+                Err(lost) => outcome = Err(lost),
+            }
+        }
+        Box::pin(async move {
+            let outcomes = join_all(releases.into_iter().map(Self::wait)).await;
+            outcomes.into_iter().fold(outcome, Result::and)
+        })
     }
 }
