@@ -111,9 +111,10 @@ pub struct HoldSpan {
 }
 
 impl HoldSpan {
-    pub fn new(lock: &str, token: i64) -> Self {
+    /// `token` is called only if the span is enabled.
+    pub fn new(lock: &str, token: impl Fn() -> i64) -> Self {
         Self {
-            span: debug_span!("hold", lock, token),
+            span: debug_span!("hold", lock, token = token()),
             #[cfg(feature = "metrics")]
             started: Instant::now(),
         }

@@ -84,3 +84,17 @@ fn many_tasks() {
 fn many_tasks_that_drop_their_guards() {
     assert_allocations(256, Ending::Drop, [15.5, 18.5]);
 }
+
+/// The name, the call path's frame, the `Held` and the boxed work.
+#[test]
+fn reentry() {
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let connect = Client::connect("memory://").into_future();
+    let client = runtime.block_on(connect).unwrap();
+    let reenter = || lockwright::block_on(client.lock("a").with(async |_| ())).unwrap();
+    let counted = client.lock("a").blocking_call(|_| {
+        reenter();
+        anyhow::Ok(allocation_counter::measure(reenter))
+    });
+    assert_eq!(counted.unwrap().count_total, 4);
+}

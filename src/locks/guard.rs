@@ -50,7 +50,7 @@ impl Guard {
             first: parts[0].view(),
             multi: multi.as_deref(),
         };
-        let span = HoldSpan::new(status.name(), token);
+        let span = HoldSpan::new(status.name(), || status.token());
         Self {
             parts,
             multi,
@@ -90,6 +90,9 @@ impl Guard {
         for part in &self.parts {
             part.set_runner(Runner::current());
         }
+        if !self.is_held() {
+            return Err(Lost);
+        }
         let output = self
             .until_lost(call.as_ref(), pin!(work.into_future()))
             .await;
@@ -111,7 +114,8 @@ impl Guard {
         Some(Frames::current().call(views))
     }
 
-    /// Polls `work` within `call` for as long as the lock is held.
+    /// Polls `work` within `call` for as long as the lock is held. The caller has just checked that
+    /// it is.
     pub(super) async fn until_lost<F: Future>(
         &self,
         call: Option<&Call>,
@@ -120,7 +124,7 @@ impl Guard {
         // Created on demand: work that never suspends needs neither.
         let (mut lost, mut probe) = (None, None);
         poll_fn(|cx| {
-            if !self.is_held() {
+            if lost.is_some() && !self.is_held() {
                 return Poll::Ready(None);
             }
             let _entered = self.span.enter();
@@ -178,8 +182,20 @@ impl Guard {
     /// # Cancel safety
     ///
     /// The lock is released even if the future is dropped, but not while it is kept unpolled.
-    pub async fn unlock(self) -> Result<(), Lost> {
-        release(self.parts).await
+    pub async fn unlock(mut self) -> Result<(), Lost> {
+        let wait = match self.end()? {
+            Some(release) => release.wait(),
+            None => return Ok(()),
+        };
+        with_timers(pin!(wait)).await
+    }
+
+    /// Returns what is left to wait for. The guard must then be dropped.
+    pub(super) fn end(&mut self) -> Result<Option<Release>, Lost> {
+        if self.parts.len() > 1 {
+            return Ok(Some(Release::Parts(self.parts.drain(..).collect())));
+        }
+        self.parts.pop().map_or(Ok(None), GuardPart::end)
     }
 
     /// Atomically turns a write lock into a read lock: no writer can acquire it in between.
@@ -413,32 +429,6 @@ pub(super) fn commit_kept(
 }
 
 /// Hands each part off locally or releases it, and waits for the releases.
-async fn release(mut parts: PerName<GuardPart>) -> Result<(), Lost> {
-    if parts.len() > 1 {
-        return Box::pin(release_several(parts)).await;
-    }
-    let wait = match parts.remove(0).end()? {
-        Some(release) => release.wait(),
-        None => return Ok(()),
-    };
-    with_timers(pin!(wait)).await
-}
-
-async fn release_several(parts: PerName<GuardPart>) -> Result<(), Lost> {
-    let mut outcome = Ok(());
-    let mut releases = Vec::new();
-    for part in parts {
-        match part.end() {
-            Ok(release) => releases.extend(release),
-            Err(lost) => outcome = Err(lost),
-        }
-    }
-    with_timers(pin!(join_all(releases.into_iter().map(Release::wait))))
-        .await
-        .into_iter()
-        .fold(outcome, Result::and)
-}
-
 impl fmt::Debug for Guard {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         f.debug_struct("Guard")

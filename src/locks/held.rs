@@ -22,7 +22,6 @@ use crate::sync::MutexExt;
 pub struct Held(Arc<Shared>);
 
 struct Shared {
-    session: Arc<Session>,
     first: HoldView,
     multi: Option<Arc<MultiStatus>>,
     initial_token: i64,
@@ -37,7 +36,6 @@ pub(super) struct HeldScope(Held);
 impl HeldScope {
     pub fn new(guard: &Guard) -> Self {
         Self(Held(Arc::new(Shared {
-            session: guard.session().clone(),
             first: guard.parts[0].view().clone(),
             multi: guard.multi.clone(),
             initial_token: guard.token(),
@@ -50,13 +48,24 @@ impl HeldScope {
     pub fn held(&self) -> &Held {
         &self.0
     }
+
+    /// Invalidates the `Held`, and returns the time for which the work has asked to keep the lock.
+    pub fn finish(&self) -> Option<Duration> {
+        let Held(shared) = &self.0;
+        shared.is_finished.store(true, SeqCst);
+        // Only a clone can be waiting.
+        if Arc::strong_count(shared) > 1 {
+            shared.finished.notify_waiters();
+        }
+        self.0.requested_keep()
+    }
 }
 
 impl Drop for HeldScope {
     fn drop(&mut self) {
-        let Held(shared) = &self.0;
-        shared.is_finished.store(true, SeqCst);
-        shared.finished.notify_waiters();
+        if !self.0.is_finished() {
+            self.finish();
+        }
     }
 }
 
@@ -117,7 +126,7 @@ impl Held {
     /// Returns [`LockError::Refused`] unless the backend is PostgreSQL, and [`LockError::Lost`]
     /// once the work has ended.
     pub fn fence(&self) -> Result<String, LockError> {
-        let statement = self.status().fence(&self.0.session)?;
+        let statement = self.status().fence(self.session())?;
         self.ensure_running().map(|()| statement)
     }
 
@@ -147,7 +156,7 @@ impl Held {
     /// # }
     /// ```
     pub fn keep_for(&self, time: Duration) -> Result<(), LockError> {
-        self.0.session.capabilities().require(Feature::KeptHolds)?;
+        self.session().capabilities().require(Feature::KeptHolds)?;
         let mut keep_for = self.0.keep_for.lock_unpoisoned();
         self.ensure_running()?;
         *keep_for = Some(time);
@@ -163,6 +172,15 @@ impl Held {
             first: &self.0.first,
             multi: self.0.multi.as_deref(),
         }
+    }
+
+    fn session(&self) -> &Session {
+        let (holding, _) = self
+            .0
+            .first
+            .holding()
+            .expect("a scope's guard is reentrant");
+        &holding.session
     }
 
     fn is_finished(&self) -> bool {

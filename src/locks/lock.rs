@@ -417,7 +417,7 @@ struct Acquired {
 impl From<GuardPart> for Acquired {
     fn from(part: GuardPart) -> Self {
         Self {
-            token: part.view().current_token(),
+            token: part.view().token,
             parts: smallvec![part],
         }
     }

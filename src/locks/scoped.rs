@@ -1,13 +1,17 @@
 //! Running work under a lock that its callees can re-enter: `with` and its variants.
 
 use std::panic;
+use std::pin::pin;
 use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 
 use super::guard::Guard;
 use super::held::{Held, HeldScope};
 use super::lock::Lock;
-use crate::engine::{Call, Frames, Runner};
-use crate::error::{LockError, LossReason, WithError};
+use crate::engine::{Call, Frames, Release, Runner};
+use crate::error::{LockError, LossReason, Lost, WithError};
+use crate::runtime::with_timers;
 
 /// A guard that its work can re-enter. The fields are dropped in this order.
 pub(super) struct Scope {
@@ -116,6 +120,10 @@ impl Guard {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
+        if let Some(reason) = self.loss_reason() {
+            let output = None;
+            return Err(WithError::Lost { reason, output });
+        }
         let run = Scope::new(self, Frames::current()).run(work);
         run.await
     }
@@ -193,8 +201,8 @@ impl Scope {
         }
     }
 
-    /// Starts `work` at once. The future has a constant size, so that nesting adds to a caller's
-    /// size instead of multiplying it.
+    /// Starts `work` at once, under a guard that has just been acquired or checked. The future has a
+    /// constant size, so that nesting adds to a caller's size instead of multiplying it.
     pub fn run<F, Fut>(
         self,
         work: F,
@@ -204,13 +212,10 @@ impl Scope {
         Fut: Future,
     {
         // A tuple drops the work before the guard, whenever the future is dropped.
-        let mut running = (self.start(|held| Box::pin(work(held))), self);
+        let mut running = (self.enter(|held| Box::pin(work(held))), self);
         async move {
             let (work, scope) = &mut running;
-            let output = match work {
-                Some(work) => (scope.guard.until_lost(Some(&scope.call), work.as_mut())).await,
-                None => None,
-            };
+            let output = (scope.guard.until_lost(Some(&scope.call), work.as_mut())).await;
             let (work, scope) = running;
             drop(work);
             scope.finish(output).await
@@ -241,28 +246,37 @@ impl Scope {
     }
 
     pub fn start<T>(&self, work: impl FnOnce(Held) -> T) -> Option<T> {
+        self.guard.is_held().then(|| self.enter(work))
+    }
+
+    fn enter<T>(&self, work: impl FnOnce(Held) -> T) -> T {
         let _entered = self.guard.span.enter();
-        let held = self.held.held();
-        (held.is_held()).then(|| self.call.enter(|| work(held.clone())))
+        self.call.enter(|| work(self.held.held().clone()))
     }
 
     /// Releases or keeps the lock. `output` is `None` if a loss prevented the work from finishing.
     pub fn finish<T>(self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
-        let held = self.held.held().clone();
-        drop((self.call, self.held));
-        let guard = self.guard;
+        drop(self.call);
+        let (mut guard, held) = (self.guard, self.held);
+        let requested_keep = held.finish();
         async move {
             let lost = |output| WithError::Lost {
-                reason: held.status().loss_reason(),
+                reason: held.held().status().loss_reason(),
                 output,
             };
             let Some(output) = output else {
                 return Err(lost(None));
             };
-            let ended = match held.requested_keep() {
-                // Boxed to keep each level of a recursion small.
+            // The waits are boxed to keep each level of a recursion small.
+            let ended = match requested_keep {
                 Some(time) => Box::pin(guard.keep_for(time)).await,
-                None => guard.unlock().await.map_err(LockError::from),
+                None => {
+                    let released = match guard.end().map(|release| release.map(wait_boxed)) {
+                        Ok(Some(wait)) => wait.await,
+                        ended => ended.map(drop),
+                    };
+                    released.map_err(LockError::from)
+                }
             };
             match ended {
                 Ok(()) => Ok(output),
@@ -271,4 +285,8 @@ impl Scope {
             }
         }
     }
+}
+
+fn wait_boxed(release: Release) -> BoxFuture<'static, Result<(), Lost>> {
+    Box::pin(async { with_timers(pin!(release.wait())).await })
 }

@@ -128,12 +128,10 @@ impl Suspect {
                 let is_same_guard = ticket.last_token.load(Relaxed) == *token;
                 Runner::Task(ticket.user().filter(|_| is_same_guard)?)
             }
-            SuspectGuard::Holding(holding, guard) if !holding.remaining(*guard).is_zero() => {
+            SuspectGuard::Holding(holding, guard) if holding.is_held_by(*guard) => {
                 holding.inspect(|record| record.runner(*guard).cloned())?
             }
-            SuspectGuard::OtherClient { holding, guard, .. }
-                if !holding.remaining(*guard).is_zero() =>
-            {
+            SuspectGuard::OtherClient { holding, guard, .. } if holding.is_held_by(*guard) => {
                 return Some(Runner::current());
             }
             _ => return None,

@@ -19,6 +19,7 @@ pub use strategy::{Acquire, LockOptions};
 use super::local::claim::Claim;
 use super::reentry::call_path::Frames;
 use super::reentry::holding::{Entered, Holding, Rejection};
+use super::reentry::owners::OwnerSlot;
 use super::reentry::part::GuardPart;
 use super::reentry::record::{Entrant, GuardId, Mode};
 use super::reentry::view::HoldView;
@@ -33,6 +34,7 @@ struct Found {
     holding: Arc<Holding>,
     /// The guard of the innermost enclosing `with`, which may belong to another holding.
     caller: Option<HoldView>,
+    owner_slot: Option<Arc<OwnerSlot>>,
 }
 
 enum Reentry {
@@ -59,7 +61,7 @@ impl Acquire<'_> {
         match self.find(entry).ok()? {
             Some(found) => {
                 let entered = found.holding.try_enter(self.entrant(&found))?;
-                Some(self.reentered(entry, found, entered))
+                Some(self.reentered(found, entered))
             }
             None => self.try_local_handoff(entry).map(GuardPart::direct),
         }
@@ -98,7 +100,7 @@ impl Acquire<'_> {
         };
         if let Ok(Some(found)) = self.find(entry) {
             match found.holding.adopt(claim, self.entrant(&found)) {
-                Ok(entered) => return self.reentered(entry, found, entered),
+                Ok(entered) => return self.reentered(found, entered),
                 Err(rejected) => claim = rejected,
             }
         }
@@ -150,12 +152,17 @@ impl Acquire<'_> {
             Some((_, false)) => return Err(LockError::Lost),
             enclosing => enclosing.map(|(view, _)| view),
         };
+        let owner_slot = self.owner.as_ref().map(|owner| entry.owners().slot(owner));
         let of_owner = self.owner.as_ref().and_then(|owner| {
-            let (holding, _) = entry.owners().slot(owner).find(owner, self.options.kind)?;
+            let (holding, _) = owner_slot.as_ref()?.find(owner, self.options.kind)?;
             Some(holding)
         });
         let holding = of_owner.or_else(|| Some(caller.as_ref()?.holding()?.0.clone()));
-        Ok(holding.map(|holding| Found { holding, caller }))
+        Ok(holding.map(|holding| Found {
+            holding,
+            caller,
+            owner_slot,
+        }))
     }
 
     async fn reenter(
@@ -179,10 +186,9 @@ impl Acquire<'_> {
         };
         // Once another future of the owner has entered, this one need not wait for its turn.
         let poll_again_when_owner_enters = async {
-            let Some(owner) = &self.owner else {
+            let Some(slot) = &found.owner_slot else {
                 return pending::<Infallible>().await;
             };
-            let slot = entry.owners().slot(owner);
             loop {
                 slot.acquired.notified().await;
             }
@@ -199,7 +205,7 @@ impl Acquire<'_> {
         };
         let (holding, guard, needs_loan) =
             (found.holding.clone(), entered.guard, entered.needs_loan);
-        let part = self.reentered(entry, found, entered);
+        let part = self.reentered(found, entered);
         if needs_loan {
             part.make_provisional(part.view().lease());
             let unanswered =
@@ -225,9 +231,9 @@ impl Acquire<'_> {
         }
     }
 
-    fn reentered(&self, entry: &LockEntry, found: Found, entered: Entered) -> GuardPart {
-        if let Some(owner) = &self.owner {
-            entry.owners().slot(owner).register(&found.holding);
+    fn reentered(&self, found: Found, entered: Entered) -> GuardPart {
+        if let Some(slot) = &found.owner_slot {
+            slot.register(&found.holding);
         }
         let deadline = found.deadline();
         GuardPart::reentry(found.holding, entered, self.options.kind, deadline)

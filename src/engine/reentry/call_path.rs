@@ -56,8 +56,11 @@ impl Frames {
         views: impl IntoIterator<Item = HoldView>,
         load: Option<Arc<Load>>,
     ) -> Call {
+        // Faster than `collect` for one name.
+        let mut own = SmallVec::new();
+        views.into_iter().for_each(|view| own.push(view));
         Call(Self(Some(Arc::new(Frame {
-            views: views.into_iter().collect(),
+            views: own,
             has_returned: AtomicBool::new(false),
             load,
             caller: self,

@@ -100,7 +100,11 @@ impl HoldView {
     }
 
     pub fn is_held(&self) -> bool {
-        !self.remaining().is_zero()
+        let is_held = match &self.source {
+            Source::Ticket(ticket) => ticket.is_held(),
+            Source::Holding(holding, guard) => holding.is_held_by(*guard),
+        };
+        is_held && self.deadline.is_none_or(|deadline| self.now() < deadline)
     }
 
     pub fn loss_reason(&self) -> Option<LossReason> {

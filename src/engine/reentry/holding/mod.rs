@@ -133,6 +133,11 @@ impl Holding {
         self.state().is_held()
     }
 
+    /// Returns whether `guard` is valid, apart from its deadline.
+    pub fn is_held_by(&self, guard: GuardId) -> bool {
+        self.state().is_held_by(guard)
+    }
+
     /// Returns how long `guard` stays valid without a renewal, apart from its deadline.
     pub fn remaining(&self, guard: GuardId) -> Duration {
         let state = self.state();
@@ -168,7 +173,7 @@ impl Holding {
 
     pub fn leave(self: &Arc<Self>, guard: GuardId) -> Departure {
         let ((was_held, needs_conversion), remains) = self.transition(|state| {
-            let was_held = state.record.contains(guard) && state.ticket.is_held();
+            let was_held = state.is_held_by(guard);
             let was_too_strong = state.record.is_held_too_strongly();
             state.record.leave(guard);
             (
@@ -290,6 +295,10 @@ impl Holding {
 impl State {
     fn is_held(&self) -> bool {
         !self.record.is_ended() && self.ticket.is_held()
+    }
+
+    fn is_held_by(&self, guard: GuardId) -> bool {
+        self.record.contains(guard) && self.ticket.is_held()
     }
 
     fn take_remains(&mut self) -> Option<Remains> {

@@ -64,7 +64,7 @@ impl TokenGroup {
         let valid = |(holding, guard): &(Weak<Holding>, GuardId)| {
             holding
                 .upgrade()
-                .filter(|holding| !holding.remaining(*guard).is_zero())
+                .filter(|holding| holding.is_held_by(*guard))
         };
         self.members.iter().map(valid).collect()
     }

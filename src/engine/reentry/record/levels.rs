@@ -7,11 +7,12 @@
 //! **Invariant:** every level is an ancestor or a descendant of every level that writes. Children
 //! have larger IDs than their parents, so "is there a writer below?" is one comparison.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use smallvec::SmallVec;
 
 use super::Mode;
+use super::id_map::IdMap;
 use crate::owner::Owner;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -56,7 +57,7 @@ pub enum LoanPhase {
 }
 
 pub struct Levels {
-    levels: BTreeMap<LevelId, Level>,
+    levels: IdMap<LevelId, Level>,
     last_id: LevelId,
     /// The levels that write, from the outermost to the innermost.
     writers: SmallVec<[LevelId; 4]>,
@@ -93,12 +94,12 @@ impl Level {
 impl Levels {
     /// Creates the root, which belongs to the owner that the backend stores with the hold.
     pub fn new(owner: Option<Owner>) -> Self {
-        let mut levels = BTreeMap::new();
+        let mut levels = IdMap::new();
         let root = Level {
             owner,
             ..Level::default()
         };
-        levels.insert(LevelId::ROOT, root);
+        levels.push(LevelId::ROOT, root);
         Self {
             levels,
             last_id: LevelId::ROOT,
@@ -108,7 +109,7 @@ impl Levels {
     }
 
     pub fn get(&self, id: LevelId) -> Option<&Level> {
-        self.levels.get(&id)
+        self.levels.get(id)
     }
 
     pub fn has_guards(&self, id: LevelId) -> bool {
@@ -143,8 +144,8 @@ impl Levels {
     /// Returns whether `id` or an ancestor writes, and no level in between has a sibling.
     pub fn is_sole_branch_of_writer(&self, mut id: LevelId) -> bool {
         while !self.is_writer(id) {
-            match self.levels[&id].parent {
-                Some(parent) if self.levels[&parent].children == 1 => id = parent,
+            match self.levels[id].parent {
+                Some(parent) if self.levels[parent].children == 1 => id = parent,
                 _ => return false,
             }
         }
@@ -161,7 +162,7 @@ impl Levels {
             owner: owner.cloned(),
             ..Level::default()
         };
-        self.levels.insert(self.last_id, level);
+        self.levels.push(self.last_id, level);
         if let Some(owner) = owner {
             self.by_owner.insert(owner.clone(), self.last_id);
         }
@@ -190,10 +191,10 @@ impl Levels {
     }
 
     fn remove_unused(&mut self, mut id: LevelId) {
-        while let level = &self.levels[&id]
+        while let level = &self.levels[id]
             && let (Some(parent), None, 0) = (level.parent, level.mode(), level.children)
         {
-            self.levels.remove(&id);
+            self.levels.remove(id);
             self.level_mut(parent).children -= 1;
             id = parent;
         }
@@ -201,18 +202,18 @@ impl Levels {
 
     /// Keeps the tree small when each guard outlives the caller that it re-entered.
     fn skip_vacant_ancestors(&mut self, id: LevelId) {
-        while let Some(parent) = self.levels[&id].parent
-            && let level = &self.levels[&parent]
+        while let Some(parent) = self.levels[id].parent
+            && let level = &self.levels[parent]
             && let (Some(grandparent), None, 1) = (level.parent, level.mode(), level.children)
         {
-            self.levels.remove(&parent);
+            self.levels.remove(parent);
             self.level_mut(id).parent = Some(grandparent);
         }
     }
 
     fn level_mut(&mut self, id: LevelId) -> &mut Level {
         self.levels
-            .get_mut(&id)
+            .get_mut(id)
             .expect("a level outlives its guards, loan and children")
     }
 

@@ -15,10 +15,11 @@
 //! transition, the caller runs [`advance`](Record::advance) and carries out its [`Effects`].
 
 mod gates;
+mod id_map;
 mod levels;
 mod loans;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::mem;
 use std::task::Waker;
 
@@ -26,6 +27,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use gates::{Gates, Place};
+use id_map::IdMap;
 pub use levels::LevelId;
 use levels::Levels;
 pub use loans::Recall;
@@ -115,7 +117,7 @@ pub struct Record {
     held: Mode,
     /// Whether the backend lets an owner below the root re-enter from other clients.
     can_lend: bool,
-    guards: BTreeMap<GuardId, Guard>,
+    guards: IdMap<GuardId, Guard>,
     deadlines: BTreeSet<(Instant, GuardId)>,
     levels: Levels,
     gates: Gates,
@@ -132,7 +134,7 @@ impl Record {
         let mut record = Self {
             held: entrant.mode,
             can_lend,
-            guards: BTreeMap::new(),
+            guards: IdMap::new(),
             deadlines: BTreeSet::new(),
             levels: Levels::new(entrant.owner.cloned()),
             gates: Gates::default(),
@@ -190,7 +192,7 @@ impl Record {
     pub fn share(&mut self, id: GuardId) -> Option<GuardId> {
         let guard = Guard {
             runner: Runner::Blocking,
-            ..self.guards.get(&id)?.clone()
+            ..self.guards.get(id)?.clone()
         };
         Some(self.add_guard(guard))
     }
@@ -210,7 +212,7 @@ impl Record {
     }
 
     fn gate_of(&self, caller: GuardId) -> Option<LevelId> {
-        let Guard { gate, level, .. } = *self.guards.get(&caller)?;
+        let Guard { gate, level, .. } = *self.guards.get(caller)?;
         Some(if gate == level || self.levels.has_guards(gate) {
             gate
         } else {
@@ -224,7 +226,7 @@ impl Record {
         if let Some(deadline) = guard.deadline {
             self.deadlines.insert((deadline, id));
         }
-        self.guards.insert(id, guard);
+        self.guards.push(id, guard);
         id
     }
 
@@ -254,7 +256,7 @@ fn decide_at_gate(levels: &Levels, is_settled: bool, gate: LevelId, mode: Mode) 
 /// Changing and ending guards.
 impl Record {
     pub fn leave(&mut self, id: GuardId) {
-        let Some(guard) = self.guards.remove(&id) else {
+        let Some(guard) = self.guards.remove(id) else {
             return;
         };
         if let Some(deadline) = guard.deadline {
@@ -264,7 +266,7 @@ impl Record {
     }
 
     pub fn set_deadline(&mut self, id: GuardId, deadline: Option<Instant>) {
-        let Some(guard) = self.guards.get_mut(&id) else {
+        let Some(guard) = self.guards.get_mut(id) else {
             return;
         };
         if let Some(previous) = mem::replace(&mut guard.deadline, deadline) {
@@ -276,13 +278,13 @@ impl Record {
     }
 
     pub fn set_runner(&mut self, id: GuardId, runner: Runner) {
-        if let Some(guard) = self.guards.get_mut(&id) {
+        if let Some(guard) = self.guards.get_mut(id) {
             guard.runner = runner;
         }
     }
 
     pub fn downgrade(&mut self, id: GuardId) {
-        let Some(guard) = self.guards.get_mut(&id) else {
+        let Some(guard) = self.guards.get_mut(id) else {
             return;
         };
         let (level, previous) = (guard.level, mem::replace(&mut guard.mode, Mode::Read));
@@ -331,7 +333,7 @@ impl Record {
     }
 
     pub fn contains(&self, id: GuardId) -> bool {
-        self.guards.contains_key(&id)
+        self.guards.get(id).is_some()
     }
 
     pub fn is_only_guard(&self, id: GuardId) -> bool {
@@ -348,7 +350,7 @@ impl Record {
     }
 
     pub fn level_of_guard(&self, id: GuardId) -> Option<LevelId> {
-        self.guards.get(&id).map(|guard| guard.level)
+        self.guards.get(id).map(|guard| guard.level)
     }
 
     pub fn level_of(&self, owner: &Owner) -> Option<LevelId> {
@@ -363,13 +365,13 @@ impl Record {
 
     /// Returns the newest guard, unless it is `caller` or one of its callers.
     pub fn newest_guard_below(&self, caller: Option<GuardId>) -> Option<GuardId> {
-        let (id, guard) = self.guards.last_key_value()?;
+        let (id, guard) = self.guards.last()?;
         let gate = caller.and_then(|caller| self.gate_of(caller));
-        (Some(guard.level) > gate).then_some(*id)
+        (Some(guard.level) > gate).then_some(id)
     }
 
     pub fn runner(&self, id: GuardId) -> Option<&Runner> {
-        self.guards.get(&id).map(|guard| &guard.runner)
+        self.guards.get(id).map(|guard| &guard.runner)
     }
 }
 
