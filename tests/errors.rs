@@ -1,4 +1,4 @@
-//! Triggers each public error, and compares its message with the list in `docs/errors.md`.
+//! Triggers each public error, and compares its message with `errors/messages.txt`.
 #![cfg(all(
     feature = "tls",
     feature = "postgres",
@@ -25,14 +25,13 @@ use support::tls::{CertificateAuthority, server_arguments};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns the lines of the first code block under a variant's heading.
+/// Returns the lines of a variant's section in the fixture.
 fn documented(variant: &str) -> BTreeSet<String> {
-    let page = include_str!("../docs/errors.md");
-    let (_, section) = page.split_once(&format!("## `{variant}`\n")).unwrap();
-    let (_, block) = section.split_once("```text\n").unwrap();
-    block
+    let fixture = include_str!("errors/messages.txt");
+    let (_, section) = fixture.split_once(&format!("[{variant}]\n")).unwrap();
+    section
         .lines()
-        .take_while(|line| *line != "```")
+        .take_while(|line| !line.is_empty())
         .map(str::to_owned)
         .collect()
 }
