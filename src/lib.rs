@@ -30,7 +30,9 @@
 //! # }
 //! ```
 //!
-//! [`Connect`] lists the URL schemes and options. Synchronous code can use [`block_on`].
+//! [`Connect`] lists the URL schemes and options. Synchronous code can use [`block_on`]. The manual
+//! is part of the crate's source: start at `README.md`, and see `docs/guarantees.md` for the exact
+//! guarantees.
 //!
 //! # Choosing a primitive
 //!
@@ -46,23 +48,13 @@
 //! | Passing a held lock to another process | [`Guard::detach`] |
 //! | Bounded concurrency | [`Client::semaphore`] |
 //! | All of several names, or any one of them | [`Client::lock_all`], [`Client::lock_any`] |
-//! | A scheduled job that runs once per fleet | [`Guard::keep_for`] |
-//!
-//! # Guarantees
-//!
-//! * **Mutual exclusion.** Conflicting guards are never held at the same time, provided that the
-//!   backend keeps its data, its clock does not jump, and no lock is released by force.
-//! * **Fencing.** While the backend keeps its data, each exclusive holder has a larger
-//!   [token](Guard::token) than the previous one.
-//! * **Crash recovery.** If a holder crashes, its locks expire after one lease (30 s by default),
-//!   or 1.5 leases on ZooKeeper.
-//! * **Cancel safety.** Dropping a guard or a pending acquire leaves no hold or queue entry behind.
+//! | A scheduled job that runs once per fleet | [`Lock::call_once`] |
 //!
 //! # Losing a lock
 //!
-//! A lock is a lease, and is lost if it cannot be renewed in time or the backend loses its data.
-//! [`Guard::run`] then cancels the work, [`Guard::lost`] completes, and [`Guard::unlock`] returns
-//! [`Lost`].
+//! A lock is a lease, which expires if its holder crashes (after 30 s by default). A live holder
+//! loses it if it cannot be renewed in time or the backend loses its data. [`Lock::call`] then
+//! cancels the work, [`Guard::lost`] completes, and [`Guard::unlock`] returns [`Lost`].
 //!
 //! No client can stop a write that is already in flight, or notice a loss while it is paused. If
 //! correctness depends on the lock, make the resource check the fencing token: see
@@ -77,8 +69,8 @@
 //! |---|---|
 //! | `fred` (default) | Redis and Valkey through fred: standalone, Sentinel, Cluster, Redlock and the Redisson format |
 //! | `redis` | The same through the `redis` crate, which takes precedence |
-//! | `tls` | TLS through rustls and ring |
-//! | `tls-aws-lc-rs` | TLS through rustls and aws-lc-rs. Choose the provider that the application already uses |
+//! | `tls` | TLS on every backend, through rustls and ring. `rediss://` needs this or the next |
+//! | `tls-aws-lc-rs` | The same through aws-lc-rs. Choose the provider that the application already uses |
 //! | `postgres`, `mysql`, `etcd`, `zookeeper` | The backend of that name |
 //! | `metrics` | Wait times, hold times and losses, through the `metrics` crate |
 //! | `cli` | The `lockwright` command and its dashboard |
@@ -128,8 +120,12 @@ mod manual {
     struct Configuration;
     #[doc = include_str!("../docs/coordination.md")]
     struct Coordination;
+    #[doc = include_str!("../docs/errors.md")]
+    struct Errors;
     #[doc = include_str!("../docs/job-runners.md")]
     struct JobRunners;
+    #[doc = include_str!("../docs/operations.md")]
+    struct Operations;
     #[doc = include_str!("../docs/recipes.md")]
     struct Recipes;
     #[doc = include_str!("../docs/reentrancy.md")]
