@@ -362,9 +362,12 @@ impl Guard {
 
     /// Returns a SQL statement that ties a PostgreSQL transaction to this lock.
     ///
-    /// Execute it anywhere in the transaction, with any driver, in the database that stores the
-    /// locks. If the lock was lost, it aborts the transaction with SQLSTATE `LW001`. Otherwise the
-    /// lock is not granted again until the transaction ends, even if the lease expires.
+    /// Execute it with any driver, in the database that stores the locks. If the lock was lost, it
+    /// aborts the transaction with SQLSTATE `LW001`. Otherwise the lock is not granted again until
+    /// the transaction ends, even if the lease expires.
+    ///
+    /// It is safe anywhere before the commit. Run it first, so that a stale holder fails before it
+    /// does any work.
     ///
     /// # Errors
     ///
@@ -376,8 +379,8 @@ impl Guard {
     /// # struct Transaction;
     /// # impl Transaction { async fn execute(&self, _: &str) {} async fn commit(self) {} }
     /// # async fn pay(guard: lockwright::Guard, transaction: Transaction) -> Result<(), Box<dyn std::error::Error>> {
-    /// transaction.execute("UPDATE account SET balance = balance - 80 WHERE id = 7").await;
     /// transaction.execute(&guard.fence()?).await;
+    /// transaction.execute("UPDATE account SET balance = balance - 80 WHERE id = 7").await;
     /// transaction.commit().await;
     /// guard.unlock().await?;
     /// # Ok(())
