@@ -8,6 +8,12 @@
 //! * The dispatcher never waits for a caller, so a dropped or stalled future delays no other.
 //! * Nothing is sent twice, and each request has its own reply or error.
 //! * The number of calls in flight is unlimited, so a slow link stays full.
+//! * With two calls in flight, requests accumulate briefly if no reply has arrived for twice the
+//!   shortest recent round trip. So does a burst on one lock, because every call scans that lock.
+//! * Foreign data, `maxmemory` and missing replicas fail only the affected requests. If an ACL or a
+//!   proxy rejects a whole call, its requests are retried and batching pauses.
+//! * A batch covers one cluster slot. Revocations are not batched, and the watchdog forms its own
+//!   batches of renewals.
 //!
 //! Start with [`Batcher::submit`]. `executor` makes a call, in the format of `encode`.
 
