@@ -1,7 +1,9 @@
-//! Checks the Markdown files: links resolve, and Rust code is compiled as doctests.
+//! Checks the Markdown files: links resolve, also in the packaged crate, and Rust code is
+//! compiled as doctests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -38,36 +40,98 @@ fn anchors(page: &Path) -> Vec<String> {
         .collect()
 }
 
-fn resolves(page: &Path, link: &str) -> bool {
+fn all_pages() -> Vec<PathBuf> {
+    let others = [".", "lua", "sql", "sql/mysql", "simulation"].map(|folder| files(folder, "md"));
+    [manual_pages(), others.concat()].concat()
+}
+
+/// Returns the destinations of a page's inline links and link definitions, except for URLs.
+fn relative_links(page: &Path) -> Vec<String> {
+    let text = prose(page);
+    let inline = text
+        .split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split(')').next());
+    let defined = text
+        .lines()
+        .filter_map(|line| Some(line.strip_prefix('[')?.split_once("]: ")?.1));
+    let links = inline.chain(defined).filter(|link| !link.contains("://"));
+    links.map(str::to_owned).collect()
+}
+
+/// Returns the absolute path that a link leads to, if that file and the anchor exist.
+fn resolve(page: &Path, link: &str) -> Option<PathBuf> {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = match file {
         "" => page.to_owned(),
         _ => page.with_file_name(file),
     };
-    target.exists() && (anchor.is_empty() || anchors(&target).iter().any(|found| found == anchor))
+    let target = target.canonicalize().ok()?;
+    (anchor.is_empty() || anchors(&target).iter().any(|found| found == anchor)).then_some(target)
 }
 
-#[test]
-fn relative_links_and_anchors_resolve() {
-    let other_pages =
-        [".", "lua", "sql", "sql/mysql", "simulation"].map(|directory| files(directory, "md"));
+fn assert_links_lead_to(pages: &[PathBuf], is_allowed: impl Fn(&Path) -> bool) {
     let mut checked = 0;
     let mut broken = Vec::new();
-    for page in [manual_pages(), other_pages.concat()].concat() {
-        let text = prose(&page);
-        let links = text
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next());
-        for link in links.filter(|link| !link.contains("://")) {
+    for page in pages {
+        for link in relative_links(page) {
             checked += 1;
-            if !resolves(&page, link) {
+            if !resolve(page, &link).is_some_and(|target| is_allowed(&target)) {
                 broken.push(format!("{}: {link}", page.display()));
             }
         }
     }
     assert!(checked > 100, "found only {checked} links");
     assert!(broken.is_empty(), "broken links: {broken:#?}");
+}
+
+#[test]
+fn relative_links_and_anchors_resolve() {
+    assert_links_lead_to(&all_pages(), |_| true);
+}
+
+#[test]
+#[ignore = "needs Cargo"]
+fn packaged_pages_link_only_to_packaged_files() {
+    let output = Command::new(env!("CARGO"))
+        .args(["package", "--list", "--allow-dirty", "--offline"])
+        .args(["-p", "lockwright"])
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+
+    // Files that Cargo generates, such as Cargo.toml.orig, do not exist here.
+    let packaged: Vec<_> = String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .filter_map(|file| fs::canonicalize(file).ok())
+        .collect();
+    let mut pages = packaged.clone();
+    pages.retain(|file| file.extension().is_some_and(|found| found == "md"));
+    assert_links_lead_to(&pages, |target| {
+        packaged.iter().any(|file| file.starts_with(target))
+    });
+}
+
+#[test]
+fn backend_pages_have_the_same_sections() {
+    for page in files("docs/backends", "md") {
+        let text = prose(&page);
+        let sections: Vec<_> = text
+            .lines()
+            .filter_map(|it| it.strip_prefix("## "))
+            .collect();
+        let expected = [
+            "Connecting",
+            "Server setup",
+            "Supported features",
+            "Failure behavior",
+            "Fencing tokens",
+            "Stored data",
+            "Limits",
+        ];
+        assert_eq!(sections, expected, "{}", page.display());
+    }
 }
 
 #[test]
