@@ -90,9 +90,6 @@ impl Guard {
         for part in &self.parts {
             part.set_runner(Runner::current());
         }
-        if !self.is_held() {
-            return Err(Lost);
-        }
         let output = self
             .until_lost(call.as_ref(), pin!(work.into_future()))
             .await;
@@ -114,8 +111,7 @@ impl Guard {
         Some(Frames::current().call(views))
     }
 
-    /// Polls `work` within `call` for as long as the lock is held. The caller has just checked that
-    /// it is.
+    /// Polls `work` within `call` for as long as the lock is held.
     pub(super) async fn until_lost<F: Future>(
         &self,
         call: Option<&Call>,
@@ -124,7 +120,7 @@ impl Guard {
         // Created on demand: work that never suspends needs neither.
         let (mut lost, mut probe) = (None, None);
         poll_fn(|cx| {
-            if lost.is_some() && !self.is_held() {
+            if !self.is_held() {
                 return Poll::Ready(None);
             }
             let _entered = self.span.enter();
@@ -431,7 +427,6 @@ pub(super) fn commit_kept(
     outcome
 }
 
-/// Hands each part off locally or releases it, and waits for the releases.
 impl fmt::Debug for Guard {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         f.debug_struct("Guard")

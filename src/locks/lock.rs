@@ -128,7 +128,8 @@ impl Lock {
     /// # Errors
     ///
     /// As for [`lock`](Lock::lock), but an unresponsive backend is reported after `limit` (at least
-    /// one second) if that is sooner.
+    /// one second) if that is sooner. A multi-lock then waits up to one second more for the release
+    /// of the names that it had acquired.
     ///
     /// # Examples
     ///

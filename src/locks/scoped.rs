@@ -211,11 +211,20 @@ impl Scope {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
+        let work = |held| Box::pin(work(held));
+        // A re-entry has just found the lock held, but can have a deadline that has passed.
+        let work = match &*self.guard.parts {
+            [part] if part.is_reentry && part.view().deadline.is_none() => Some(self.enter(work)),
+            _ => self.start(work),
+        };
         // A tuple drops the work before the guard, whenever the future is dropped.
-        let mut running = (self.enter(|held| Box::pin(work(held))), self);
+        let mut running = (work, self);
         async move {
             let (work, scope) = &mut running;
-            let output = (scope.guard.until_lost(Some(&scope.call), work.as_mut())).await;
+            let output = match work {
+                Some(work) => (scope.guard.until_lost(Some(&scope.call), work.as_mut())).await,
+                None => None,
+            };
             let (work, scope) = running;
             drop(work);
             scope.finish(output).await

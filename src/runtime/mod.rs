@@ -14,7 +14,7 @@ use std::sync::OnceLock;
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, abortable};
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
-use tokio::task::unconstrained;
+use tokio::task::{JoinHandle, unconstrained};
 
 pub(crate) use self::exit::{EXIT_TIMEOUT, ExitBudget};
 #[allow(unused_imports, reason = "only the fred driver needs it")]
@@ -130,9 +130,12 @@ pub(crate) fn enter_durable_timers(target: &Handle) -> Option<EnterGuard<'static
 }
 
 /// Sends a request ahead of the caller's later ones, and discards the reply in the background.
-pub(crate) fn send_now(request: impl Future<Output: Send> + Send + 'static) {
+/// Returns the task that waits for it, if one is needed.
+pub(crate) fn send_now<F>(request: F) -> Option<JoinHandle<F::Output>>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
     let mut request = Box::pin(unconstrained(request));
-    if (&mut request).now_or_never().is_none() {
-        tokio::spawn(request);
-    }
+    let is_pending = (&mut request).now_or_never().is_none();
+    is_pending.then(|| tokio::spawn(request))
 }

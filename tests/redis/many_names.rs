@@ -83,5 +83,12 @@ async fn failed_lock_all_returns_after_its_names_are_free() -> Result {
         assert_eq!(other.inspect("*").await?.len(), 1);
         blocker.unlock().await?;
     }
-    Ok(())
+    // The second name fails without a request, because it would be an upgrade.
+    let nested = Lock::all([slow.lock("a"), slow.rw_lock("b").write()]);
+    let work = async |_| {
+        assert!(nested.try_lock().await?.is_none());
+        assert_eq!(other.inspect("a").await?, []);
+        Ok(())
+    };
+    slow.rw_lock("b").read().call(work).await
 }

@@ -60,3 +60,16 @@ async fn late_outage_does_not_extend_a_timed_acquire() -> Result {
     assert!(started.elapsed() <= (600 + 6) * SECOND);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn outage_delays_a_timed_multi_lock_by_at_most_a_second() -> Result {
+    let client = Client::connect("memory://").await?;
+    let _guard = client.lock("b").await?;
+    let started = Instant::now();
+    let waiter = tokio::spawn(client.lock_all(["a", "b"]).try_lock_for(SECOND / 2));
+    tokio::time::sleep(SECOND / 4).await;
+    client.faults()?.start_outage();
+    assert!(waiter.await??.is_none());
+    assert!(started.elapsed() < 2 * SECOND);
+    Ok(())
+}

@@ -142,3 +142,15 @@ async fn partly_reentered_multi_lock_rises_as_a_whole() -> Result {
     };
     owner.scope(client.lock("a")).await?.with(work).await?
 }
+
+#[tokio::test(start_paused = true)]
+async fn work_does_not_start_after_its_deadline() -> Result {
+    let [client] = clients().await;
+    let lock = client.lock("a");
+    let expired = lock.clone().max_hold(std::time::Duration::ZERO);
+    let attempt =
+        || expired.with(|_| -> std::future::Ready<()> { panic!("the work must not start") });
+    assert!(attempt().await.is_err());
+    assert!(lock.with(|_| attempt()).await?.is_err());
+    Ok(())
+}

@@ -14,7 +14,6 @@ use crate::engine::acquire::table::LockEntry;
 use crate::engine::acquire::{Acquire, AcquireResult, LockOptions};
 use crate::engine::lease::hold::Hold;
 use crate::engine::local::claim::Claim;
-use crate::engine::reentry::part::Release;
 use crate::engine::session::RETRY_DELAY;
 use crate::error::LockError;
 use crate::protocol::ALL_PERMITS;
@@ -60,7 +59,7 @@ enum Pass {
 /// off and releases the others. The next pass allows twice as long as that wait took in the end,
 /// which prevents starvation.
 ///
-/// When this returns `Ok(None)`, the names that it had acquired are free again.
+/// If this fails, the names that it had acquired are free again, unless the backend is unresponsive.
 pub async fn acquire_all(
     entries: &[Arc<LockEntry>],
     options: &[LockOptions],
@@ -74,64 +73,71 @@ pub async fn acquire_all(
         .collect();
     // A single attempt has no time limit: it must reach every name.
     let cutoff = (Instant::now() < deadline).then_some(deadline);
+    let shortest_lease = members.iter().map(Member::lease).min();
+    let mut partial = Partial::new(shortest_lease.unwrap_or_default());
     let is_exclusive = |it: &LockOptions| it.kind.permits(it.weight) == ALL_PERMITS;
-    let mut atomically = None;
     if options.iter().all(is_exclusive) {
-        atomically = try_atomically(&members).await?;
+        try_atomically(&mut partial, &members).await?;
     }
+    let result = run_passes(&mut partial, &members, cutoff).await;
+    if !matches!(result, Ok(Some(_)) | Err(LockError::Unavailable(_))) {
+        partial.give_up().await;
+    }
+    result
+}
+
+async fn run_passes(
+    partial: &mut Partial,
+    members: &[Member<'_>],
+    cutoff: Option<Instant>,
+) -> Result<Option<Complete>, LockError> {
     // Jitter keeps two deadlocked multi-locks from backing off in step.
     let mut backoff_timeout = INITIAL_BACKOFF_TIMEOUT.mul_f64(1.0 + fastrand::f64() / 4.0);
-    let shortest_lease = members.iter().map(Member::lease).min().unwrap_or_default();
     loop {
-        let mut partial = (atomically.take()).unwrap_or_else(|| Partial::new(shortest_lease));
-        let pass = acquire_in_order(&mut partial, &members, cutoff, backoff_timeout).await?;
-        match pass {
+        match acquire_in_order(partial, members, cutoff, backoff_timeout).await? {
             Pass::Complete => {
                 let views: Vec<_> = partial.parts.iter().map(|it| it.view().clone()).collect();
                 let views: Vec<_> = views.iter().collect();
                 let token = partial
-                    .hold_during(unify_tokens(entries[0].session(), &views))
+                    .hold_during(unify_tokens(members[0].entry.session(), &views))
                     .await?;
-                if let Some(complete) = token.and_then(move |token| partial.complete(token)) {
+                if let Some(complete) = token.and_then(|token| partial.complete(token)) {
                     return Ok(Some(complete));
                 }
+                partial.clear();
                 sleep(RETRY_DELAY).await;
             }
             Pass::BackedOff { waited } => {
                 backoff_timeout = waited * 2;
-                partial.release().await;
+                partial.clear();
             }
-            Pass::TimedOut => {
-                partial.release().await;
-                return Ok(None);
-            }
+            Pass::TimedOut => return Ok(None),
         }
-        if Instant::now() >= deadline {
+        if cutoff.is_none() || has_passed(cutoff) {
             return Ok(None);
         }
     }
 }
 
 /// One request can acquire only exclusive locks with a common lease.
-async fn try_atomically(members: &[Member<'_>]) -> Result<Option<Partial>, LockError> {
+async fn try_atomically(partial: &mut Partial, members: &[Member<'_>]) -> Result<(), LockError> {
     let lease = members[0].lease();
     let is_new = |it: &Member| it.lease() == lease && !it.acquire.is_reentry(it.entry);
     if members.len() > MAX_ATOMIC_NAMES || !members.iter().all(is_new) {
-        return Ok(None);
+        return Ok(());
     }
     let mut holds: Vec<_> = (members.iter())
         .map(|member| member.acquire.new_hold(member.entry))
         .collect();
     if Hold::try_acquire_all(&mut holds).await?.is_none() {
-        return Ok(None);
+        return Ok(());
     }
-    let mut partial = Partial::new(lease);
     for (Member { entry, acquire }, hold) in members.iter().zip(holds) {
         let claim = Claim::dedicated(hold);
         entry.on_acquired(&claim);
         partial.push(acquire.part_for(entry, claim));
     }
-    Ok(Some(partial))
+    Ok(())
 }
 
 /// Adds the names that `partial` lacks.
@@ -161,7 +167,7 @@ async fn acquire_in_order(
             result?
         } else {
             // Keep the queue position: holding nothing, this wait cannot be part of a deadlock.
-            partial.parts.clear();
+            partial.clear();
             let Some(awaited) = next.await? else {
                 return Ok(Pass::TimedOut);
             };
@@ -209,9 +215,7 @@ async fn add_free_prefix(
         let mut attempts = partial.hold_during(attempts).await.into_iter();
         while let Some(attempt) = attempts.next() {
             let Some(part) = attempt else {
-                let surplus = Release::Parts(attempts.flatten().collect());
-                let _ = partial.hold_during(surplus.wait()).await;
-                return;
+                return partial.discard(attempts.flatten().collect());
             };
             partial.push(part);
         }

@@ -1,17 +1,24 @@
 //! The names that an acquire of several has so far.
 
+use std::mem;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use futures_util::future::join_all;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::engine::lease::waiters::MIN_OUTAGE;
 use crate::engine::reentry::part::{GuardPart, Release};
+use crate::error::Lost;
+use crate::runtime::send_now;
 
 /// Its parts expire after one lease if the future that owns it is no longer polled.
 pub struct Partial {
     pub parts: Vec<GuardPart>,
     lease: Duration,
     next_extension: Instant,
+    releases: Vec<JoinHandle<Result<(), Lost>>>,
 }
 
 /// All names of a multi-lock, sorted by name, and the token that each has been raised to.
@@ -26,6 +33,7 @@ impl Partial {
             parts: Vec::new(),
             lease,
             next_extension: Instant::now() + lease / 3,
+            releases: Vec::new(),
         }
     }
 
@@ -49,14 +57,25 @@ impl Partial {
         }
     }
 
-    /// Releases the parts, and waits until others can acquire them.
-    pub async fn release(self) {
-        // The caller never had these names, so their loss is of no consequence.
-        let _ = Release::Parts(self.parts).wait().await;
+    /// Starts to release `parts`. The caller never had them, so their loss is of no consequence.
+    pub fn discard(&mut self, parts: Vec<GuardPart>) {
+        self.releases.retain(|release| !release.is_finished());
+        self.releases.extend(send_now(Release::Parts(parts).wait()));
+    }
+
+    pub fn clear(&mut self) {
+        let parts = mem::take(&mut self.parts);
+        self.discard(parts);
+    }
+
+    /// Waits until others can acquire all names again, unless the backend is unresponsive.
+    pub async fn give_up(mut self) {
+        self.clear();
+        let _ = timeout(MIN_OUTAGE, join_all(self.releases)).await;
     }
 
     /// Returns `None` if a name has been lost.
-    pub fn complete(mut self, token: i64) -> Option<Complete> {
+    pub fn complete(&mut self, token: i64) -> Option<Complete> {
         if !self.parts.iter().all(|part| part.view().is_held()) {
             return None;
         }
@@ -64,7 +83,7 @@ impl Partial {
         self.parts
             .sort_by(|left, right| left.view().name().cmp(right.view().name()));
         Some(Complete {
-            parts: self.parts,
+            parts: mem::take(&mut self.parts),
             token,
         })
     }

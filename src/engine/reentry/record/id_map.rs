@@ -59,6 +59,7 @@ impl<K: Copy + Ord, V> IdMap<K, V> {
         while self.slots.pop_if(|(_, value)| value.is_none()).is_some() {}
         if self.slots.len() > 2 * self.len {
             self.slots.retain(|(_, value)| value.is_some());
+            self.slots.shrink_to(4 * self.len);
         }
         Some(value)
     }
