@@ -40,27 +40,8 @@ const MAX_HOST_NAME_LEN: usize = 48;
 /// # }
 /// ```
 ///
-/// # URLs
+/// # Backend notes
 ///
-/// The scheme selects the backend. Credentials, ports and Redis database numbers are optional.
-///
-/// | URL | Backend | Feature |
-/// |---|---|---|
-/// | `redis://user:password@host:port/db`, `valkey://…` | One Redis or Valkey server | default |
-/// | `redis+unix:///path?db=1` | One server, over a Unix socket | default |
-/// | `redis-sentinel://host1,host2,host3/group/db` | The primary of a Sentinel group | default |
-/// | `redis-cluster://host1:7000,host2:7000` | Redis Cluster, from any of its nodes | default |
-/// | `redlock://host1,host2,host3` | A majority of three or more independent servers | default |
-/// | `redisson://…`, `redisson-sentinel://…` | Redis, sharing locks with Redisson | default |
-/// | `postgres://user:password@host1,host2/database` | The PostgreSQL primary | `postgres` |
-/// | `mysql://user:password@host1,host2/database` | The MySQL or MariaDB primary | `mysql` |
-/// | `etcd://host1,host2,host3` | etcd | `etcd` |
-/// | `zookeeper://host1,host2,host3/path` | ZooKeeper, below an optional path | `zookeeper` |
-/// | `memory://`, `memory://name` | In-process, for tests | |
-///
-/// * **TLS** requires the `tls` or `tls-aws-lc-rs` feature. Use `etcds`, `zookeepers`, `rediss`,
-///   `valkeys`, `rediss-sentinel`,
-///   `rediss-cluster`, `redlocks`, `redissons` or `redissons-sentinel`.
 /// * **Redlock** clients must all use the same host names and the same lease. A server votes only
 ///   once it has been up for one lease, and connecting fails until a majority can vote.
 /// * **Redisson** treats `lock`, `fair_lock` and `rw_lock` of one name as different kinds of lock,
@@ -68,24 +49,7 @@ const MAX_HOST_NAME_LEN: usize = 48;
 /// * **Memory** clients share locks if their URLs have the same name. Leases follow tokio's clock,
 ///   so tests can pause time.
 ///
-/// # URL options
-///
-/// Options go in the query string, as in `redis://host?lease=10s&namespace=shop`. A builder method
-/// overrides the option of the same name. Durations are written as `500ms`, `1.5s` or `1h30m`.
-///
-/// | Option | Meaning |
-/// |---|---|
-/// | `lease`, `namespace`, `name`, `unavailable_after`, `replicas` | See the methods below |
-/// | `db` | The Redis database, if the path does not give one |
-/// | `token_scale` | `64` continues the fencing tokens of `redisson://` after a move to `redis://` |
-/// | `sentinel_user`, `sentinel_password` | Credentials for the Sentinels themselves |
-/// | `ca` | A PEM file with the trusted CAs, or with the server's own certificate |
-/// | `cert`, `key` | PEM files with the client's certificate and private key, for mutual TLS |
-/// | `tls_name` | The name in the server's certificate, if it differs from the host |
-/// | `skip_verify` | `true` accepts any certificate, and logs a warning. Also `ssl_cert_reqs=none` |
-/// | `polling` | Whether Redis waiters poll instead of using pub/sub. Detected by default |
-///
-/// PEM files are read again for each connection, so certificates can be rotated in place.
+#[doc = include_str!("../../docs/urls.md")]
 ///
 /// # Errors
 ///
