@@ -58,11 +58,14 @@ impl Lock {
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,
     {
-        let lock = self.clone();
+        let mut lock = self.clone();
         async move {
-            let guard = lock.lock().await.map_err(|error| lock.explain(error))?;
-            let name = guard.shared_name();
-            let run = Scope::new(guard, Frames::current()).run(work);
+            let mut scope = match lock.acquire().await {
+                Ok(guard) => Scope::new(guard, Frames::current()),
+                Err(error) => return Err(lock.explain(error).into()),
+            };
+            let name = scope.guard().shared_name();
+            let run = scope.run(work);
             flatten(run.await, &name)
         }
     }

@@ -271,9 +271,14 @@ impl Guard {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn keep_for(self, time: Duration) -> Result<(), LockError> {
+    pub async fn keep_for(mut self, time: Duration) -> Result<(), LockError> {
+        self.keep(time).await
+    }
+
+    /// The guard must then be dropped.
+    pub(super) async fn keep(&mut self, time: Duration) -> Result<(), LockError> {
         self.ensure_can_keep(time)?;
-        let keep = join_all(self.parts.into_iter().map(|part| part.keep(time)));
+        let keep = join_all(self.parts.drain(..).map(|part| part.keep(time)));
         let kept = with_timers(pin!(keep)).await;
         commit_kept(kept.into_iter().filter_map(Result::transpose)).map(drop)
     }

@@ -1,6 +1,7 @@
 //! The description of a lock, and the methods that acquire it.
 
 use std::fmt;
+use std::mem;
 use std::pin::{Pin, pin};
 use std::slice;
 use std::sync::Arc;
@@ -108,7 +109,7 @@ impl Lock {
     /// * [`LockError::Closed`] if the client is closed.
     #[doc(alias = "acquire")]
     pub fn lock(&self) -> impl Future<Output = Result<Guard, LockError>> + Send + use<> {
-        self.clone().acquire_without_limit()
+        self.clone().into_acquire()
     }
 
     /// Attempts to acquire the lock without waiting. Returns `Ok(None)` if it is already held.
@@ -149,7 +150,8 @@ impl Lock {
         &self,
         limit: Duration,
     ) -> impl Future<Output = Result<Option<Guard>, LockError>> + Send + use<> {
-        self.clone().acquire(limit, |_| Ok(None), Some)
+        let mut lock = self.clone();
+        async move { lock.acquire_within(limit).await }
     }
 
     /// Returns whether the caller holds this lock, so that a callee can assert it. Sends no request.
@@ -215,63 +217,63 @@ impl Lock {
         lock.dedicated()
     }
 
-    fn acquire_without_limit(self) -> impl Future<Output = Result<Guard, LockError>> {
-        let timed_out = |lock: &Self| {
-            Err(LockError::TimedOut {
-                lock: lock.display_name(),
-            })
-        };
-        self.acquire(MAX_WAIT, timed_out, |guard| guard)
-    }
-
     #[expect(
         clippy::manual_async_fn,
         reason = "an `async fn` would store the lock twice"
     )]
-    fn acquire<T>(
-        mut self,
-        limit: Duration,
-        on_timeout: fn(&Self) -> Result<T, LockError>,
-        on_acquired: fn(Guard) -> T,
-    ) -> impl Future<Output = Result<T, LockError>> {
-        async move {
-            let mut span = WaitSpan::new(|| self.display_name());
-            self.validate()
-                .inspect_err(|_| span.outcome = WaitOutcome::Failed)?;
+    fn into_acquire(mut self) -> impl Future<Output = Result<Guard, LockError>> {
+        async move { self.acquire().await }
+    }
 
-            // A task that loops over the fast path would otherwise never yield. It yields first,
-            // because a future that has the lock must not depend on being polled again.
-            if !has_budget_remaining() && self.may_be_local() {
-                consume_budget().await;
-            }
-            let result = if let Some(part) = self.try_local() {
-                consume_budget().now_or_never();
-                Ok(Some(Acquired::from(part)))
-            } else {
-                // Boxed to keep the fast-path future small.
-                Box::pin(self.acquire_slow(limit.min(self.timeout))).await
-            };
-            span.outcome = match result {
-                Ok(Some(_)) => WaitOutcome::Acquired,
-                Ok(None) => WaitOutcome::Busy,
-                Err(_) => WaitOutcome::Failed,
-            };
-            let Some(Acquired { mut parts, token }) = result? else {
-                return on_timeout(&self);
-            };
-            if let Selection::Any = self.selection {
-                let name = parts[0].view().name();
-                self.entries.retain(|entry| *entry.name == *name);
-            }
-            // A re-entered name can be raised later, and all others must then rise with it.
-            if parts.len() > 1 && parts.iter().any(|part| part.view().holding().is_some()) {
-                for (part, entry) in parts.iter_mut().zip(&self.entries) {
-                    entry.make_reentrant(part, token);
-                }
-            }
-            self.start_deadline(&mut parts, token);
-            Ok(on_acquired(Guard::new(parts, self.entries, token)))
+    /// Like [`acquire_within`](Self::acquire_within), with only the lock's own timeout.
+    pub(super) async fn acquire(&mut self) -> Result<Guard, LockError> {
+        let guard = self.acquire_within(MAX_WAIT).await?;
+        guard.ok_or_else(|| LockError::TimedOut {
+            lock: self.display_name(),
+        })
+    }
+
+    /// The guard takes the lock's entries. The lock is borrowed, so that the future is cheap to move.
+    pub(super) async fn acquire_within(
+        &mut self,
+        limit: Duration,
+    ) -> Result<Option<Guard>, LockError> {
+        let mut span = WaitSpan::new(|| self.display_name());
+        self.validate()
+            .inspect_err(|_| span.outcome = WaitOutcome::Failed)?;
+
+        // A task that loops over the fast path would otherwise never yield. It yields first,
+        // because a future that has the lock must not depend on being polled again.
+        if !has_budget_remaining() && self.may_be_local() {
+            consume_budget().await;
         }
+        let result = if let Some(part) = self.try_local() {
+            consume_budget().now_or_never();
+            Ok(Some(Acquired::from(part)))
+        } else {
+            // Boxed to keep the fast-path future small.
+            Box::pin(self.acquire_slow(limit.min(self.timeout))).await
+        };
+        span.outcome = match result {
+            Ok(Some(_)) => WaitOutcome::Acquired,
+            Ok(None) => WaitOutcome::Busy,
+            Err(_) => WaitOutcome::Failed,
+        };
+        let Some(Acquired { mut parts, token }) = result? else {
+            return Ok(None);
+        };
+        if let Selection::Any = self.selection {
+            let name = parts[0].view().name();
+            self.entries.retain(|entry| *entry.name == *name);
+        }
+        // A re-entered name can be raised later, and all others must then rise with it.
+        if parts.len() > 1 && parts.iter().any(|part| part.view().holding().is_some()) {
+            for (part, entry) in parts.iter_mut().zip(&self.entries) {
+                entry.make_reentrant(part, token);
+            }
+        }
+        self.start_deadline(&mut parts, token);
+        Ok(Some(Guard::new(parts, mem::take(&mut self.entries), token)))
     }
 
     /// Gives all parts one deadline: the earliest of `max_hold` and those of the enclosing calls.
@@ -438,7 +440,7 @@ impl IntoFuture for Lock {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.acquire_without_limit())
+        Box::pin(self.into_acquire())
     }
 }
 

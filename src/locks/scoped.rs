@@ -76,9 +76,10 @@ impl Lock {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        let acquire = self.lock();
+        let mut lock = self.clone();
         async move {
-            let run = Scope::new(acquire.await?, Frames::current()).run(work);
+            let mut scope = Scope::new(lock.acquire().await?, Frames::current());
+            let run = scope.run(work);
             run.await
         }
     }
@@ -98,12 +99,13 @@ impl Lock {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        let acquire = self.try_lock_for(limit);
+        let mut lock = self.clone();
         async move {
-            let Some(guard) = acquire.await? else {
-                return Ok(None);
+            let mut scope = match lock.acquire_within(limit).await? {
+                Some(guard) => Scope::new(guard, Frames::current()),
+                None => return Ok(None),
             };
-            let run = Scope::new(guard, Frames::current()).run(work);
+            let run = scope.run(work);
             run.await.map(Some)
         }
     }
@@ -124,7 +126,8 @@ impl Guard {
             let output = None;
             return Err(WithError::Lost { reason, output });
         }
-        let run = Scope::new(self, Frames::current()).run(work);
+        let mut scope = Scope::new(self, Frames::current());
+        let run = scope.run(work);
         run.await
     }
 
@@ -204,9 +207,9 @@ impl Scope {
     /// Starts `work` at once, under a guard that has just been acquired or checked. The future has a
     /// constant size, so that nesting adds to a caller's size instead of multiplying it.
     pub fn run<F, Fut>(
-        self,
+        &mut self,
         work: F,
-    ) -> impl Future<Output = Result<Fut::Output, WithError<Fut::Output>>> + use<F, Fut>
+    ) -> impl Future<Output = Result<Fut::Output, WithError<Fut::Output>>> + use<'_, F, Fut>
     where
         F: FnOnce(Held) -> Fut,
         Fut: Future,
@@ -217,17 +220,13 @@ impl Scope {
             [part] if part.is_reentry && part.view().deadline.is_none() => Some(self.enter(work)),
             _ => self.start(work),
         };
-        // A tuple drops the work before the guard, whenever the future is dropped.
-        let mut running = (work, self);
         async move {
-            let (work, scope) = &mut running;
             let output = match work {
-                Some(work) => (scope.guard.until_lost(Some(&scope.call), work.as_mut())).await,
+                Some(mut work) => self.guard.until_lost(Some(&self.call), work.as_mut()).await,
                 None => None,
             };
-            let (work, scope) = running;
-            drop(work);
-            scope.finish(output).await
+            let requested_keep = self.close();
+            self.release(requested_keep, output).await
         }
     }
 
@@ -264,34 +263,45 @@ impl Scope {
     }
 
     /// Releases or keeps the lock. `output` is `None` if a loss prevented the work from finishing.
-    pub fn finish<T>(self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
-        drop(self.call);
-        let (mut guard, held) = (self.guard, self.held);
-        let requested_keep = held.finish();
-        async move {
-            let lost = |output| WithError::Lost {
-                reason: held.held().status().loss_reason(),
-                output,
-            };
-            let Some(output) = output else {
-                return Err(lost(None));
-            };
-            // The waits are boxed to keep each level of a recursion small.
-            let ended = match requested_keep {
-                Some(time) => Box::pin(guard.keep_for(time)).await,
-                None => {
-                    let released = match guard.end().map(|release| release.map(wait_boxed)) {
-                        Ok(Some(wait)) => wait.await,
-                        ended => ended.map(drop),
-                    };
-                    released.map_err(LockError::from)
-                }
-            };
-            match ended {
-                Ok(()) => Ok(output),
-                Err(LockError::Lost) => Err(lost(Some(output))),
-                Err(error) => Err(WithError::NotKept { error, output }),
+    pub fn finish<T>(mut self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
+        let requested_keep = self.close();
+        async move { self.release(requested_keep, output).await }
+    }
+
+    /// Ends re-entry and the `Held`. Returns the time for which the work has asked to keep the lock.
+    fn close(&self) -> Option<Duration> {
+        self.call.finish();
+        self.held.finish()
+    }
+
+    async fn release<T>(
+        &mut self,
+        requested_keep: Option<Duration>,
+        output: Option<T>,
+    ) -> Result<T, WithError<T>> {
+        let Self { held, guard, .. } = self;
+        let lost = |output| WithError::Lost {
+            reason: held.held().status().loss_reason(),
+            output,
+        };
+        let Some(output) = output else {
+            return Err(lost(None));
+        };
+        // The waits are boxed to keep each level of a recursion small.
+        let ended = match requested_keep {
+            Some(time) => Box::pin(guard.keep(time)).await,
+            None => {
+                let released = match guard.end().map(|release| release.map(wait_boxed)) {
+                    Ok(Some(wait)) => wait.await,
+                    ended => ended.map(drop),
+                };
+                released.map_err(LockError::from)
             }
+        };
+        match ended {
+            Ok(()) => Ok(output),
+            Err(LockError::Lost) => Err(lost(Some(output))),
+            Err(error) => Err(WithError::NotKept { error, output }),
         }
     }
 }

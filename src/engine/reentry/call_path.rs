@@ -76,7 +76,10 @@ impl Frames {
     /// and returns its first result. `query` also learns whether the guard is still held.
     pub fn find<T>(name: &str, query: impl Fn(&HoldView, bool) -> Option<T>) -> Option<T> {
         let search = |frame: &Frame| {
-            let start = frame.views.partition_point(|view| view.name() < name);
+            let start = match frame.views.len() {
+                1 => 0,
+                _ => frame.views.partition_point(|view| view.name() < name),
+            };
             let views = frame.views[start..].iter();
             views
                 .take_while(|view| view.name() == name)
@@ -157,13 +160,20 @@ impl Call {
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(self.0.clone(), work)
     }
+
+    /// Marks the call as returned.
+    pub fn finish(&self) {
+        if let Some(frame) = &self.0.0
+            && !frame.has_returned.load(SeqCst)
+        {
+            frame.has_returned.store(true, SeqCst);
+        }
+    }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        if let Some(frame) = &self.0.0 {
-            frame.has_returned.store(true, SeqCst);
-        }
+        self.finish();
     }
 }
 

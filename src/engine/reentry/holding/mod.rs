@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 pub use entry::{Entered, Rejection};
 pub use tokens::{TokenGroup, TokenRaise};
 
-use super::record::{Entrant, GuardId, LevelId, Mode, Record};
+use super::record::{Effects, Entrant, GuardId, LevelId, Mode, Record};
 use super::runner::Runner;
 use crate::engine::lease::hold::{Hold, KeptCopy};
 use crate::engine::local::claim::Claim;
@@ -242,8 +242,12 @@ impl Holding {
         let was_too_strong = state.record.is_held_too_strongly();
         state.record.expire(now);
         let output = change(&mut state);
-        let effects = state.record.advance(now);
         let must_convert = !was_too_strong && state.record.is_held_too_strongly();
+        let Some(effects) =
+            (state.record.advance(now)).or_else(|| must_convert.then(Effects::default))
+        else {
+            return (output, None);
+        };
         let remains = state.take_remains();
         let (token, old_timer) = (state.token, state.timer);
         state.timer = old_timer.into_iter().chain(effects.next_deadline).min();

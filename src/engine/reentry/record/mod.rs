@@ -308,8 +308,16 @@ impl Record {
         }
     }
 
-    /// Wakes the waiters that can proceed, and returns the effects of the transitions so far.
-    pub fn advance(&mut self, now: impl Fn() -> Instant) -> Effects {
+    /// Wakes the waiters that can proceed, and returns the effects of the transitions so far, unless
+    /// the record goes on without any.
+    pub fn advance(&mut self, now: impl Fn() -> Instant) -> Option<Effects> {
+        if self.gates.is_empty()
+            && self.deadlines.is_empty()
+            && self.effects.is_empty()
+            && !self.is_ended()
+        {
+            return None;
+        }
         let mut effects = mem::take(&mut self.effects);
         effects.next_deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
         if self.is_ended() {
@@ -322,7 +330,13 @@ impl Record {
             let next_skip = self.gates.advance(now(), can_proceed, &mut effects.wakers);
             effects.next_deadline = effects.next_deadline.into_iter().chain(next_skip).min();
         }
-        effects
+        Some(effects)
+    }
+}
+
+impl Effects {
+    fn is_empty(&self) -> bool {
+        self.wakers.is_empty() && self.recalls.is_empty() && !self.has_expired && !self.has_settled
     }
 }
 
