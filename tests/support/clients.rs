@@ -2,12 +2,26 @@
 #![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
-use lockwright::{Client, Guard, Lost};
+use lockwright::{Client, Connect, Guard, Lost};
 
 use super::support::fence::{Fence, Writer};
 use super::support::progress::count_reaches;
+use super::support::time::with_timeout;
 use super::support::worker::Worker;
+
+/// Connects a client whose `unavailable_after` is too short for a handshake on a busy machine.
+pub async fn connect_patiently(connect: Connect) -> Client {
+    let client = connect.lazy().expect("valid settings");
+    with_timeout("the connection", async {
+        while client.ping().await.is_err() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+    client
+}
 
 /// Waits until exactly `count` waiters are queued for the lock `name`.
 pub async fn wait_for_waiters(client: &Client, name: &str, count: usize) {

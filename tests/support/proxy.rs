@@ -49,6 +49,7 @@ struct State {
     server: AtomicU16,
     stopped: AtomicBool,
     refusing: AtomicBool,
+    fakes_uptime: AtomicBool,
     accepted: AtomicUsize,
     delay_micros: AtomicU64,
     /// The maximum random delay added to `delay_micros`.
@@ -86,6 +87,7 @@ impl Proxy {
             server: AtomicU16::new(port),
             stopped: AtomicBool::new(false),
             refusing: AtomicBool::new(false),
+            fakes_uptime: AtomicBool::new(false),
             accepted: AtomicUsize::new(0),
             delay_micros: AtomicU64::new(0),
             jitter_micros: AtomicU64::new(0),
@@ -130,6 +132,11 @@ impl Proxy {
     /// Sets whether new connections are closed immediately.
     pub fn refuse(&self, refusing: bool) {
         self.state.refusing.store(refusing, Ordering::SeqCst);
+    }
+
+    /// Sets whether Redis appears to have been up for a day. Redlock then need not wait for it.
+    pub fn fake_uptime(&self, fakes: bool) {
+        self.state.fakes_uptime.store(fakes, Ordering::SeqCst);
     }
 
     /// Adds a fixed latency in each direction.
@@ -326,6 +333,9 @@ fn pump(link: &Link, direction: Direction, state: &State) {
         if pipe.dropping.load(Ordering::SeqCst) {
             continue;
         }
+        if direction == Direction::ToClient && state.fakes_uptime.load(Ordering::SeqCst) {
+            overwrite_uptime(&mut bytes[..read]);
+        }
         let forwarded = match direction {
             Direction::ToServer => state.apply_faults(link, frames.push(&bytes[..read])),
             // A pub/sub message arrives in a read of its own, so later traffic is unaffected.
@@ -336,6 +346,18 @@ fn pump(link: &Link, direction: Direction, state: &State) {
             return;
         }
     }
+}
+
+/// Edits a reply to `INFO`. The number is padded over the next line, so the length stays the same.
+fn overwrite_uptime(reply: &mut [u8]) -> Option<()> {
+    let end_of = |text: &[u8], from: usize| {
+        let mut windows = reply[from..].windows(text.len());
+        Some(from + windows.position(|window| window == text)? + text.len())
+    };
+    let start = end_of(b"uptime_in_seconds:", 0)?;
+    let end = end_of(b"uptime_in_days:0", start)?;
+    reply[start..end].copy_from_slice(format!("{:01$}", 86_400, end - start).as_bytes());
+    Some(())
 }
 
 impl State {

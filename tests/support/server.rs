@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -14,7 +14,7 @@ use super::resp::Connection;
 pub struct Server {
     child: Child,
     dir: tempfile::TempDir,
-    port: u16,
+    port: ReservedPort,
     extra: Vec<String>,
 }
 
@@ -30,8 +30,8 @@ impl Server {
         let extra: Vec<String> = extra.iter().map(|&arg| arg.to_owned()).collect();
         // Retry, because another process may bind the port before the server does.
         for _ in 0..20 {
-            let port = free_port();
-            if let Some(child) = spawn(&dir, port, &extra) {
+            let port = ReservedPort::new();
+            if let Some(child) = spawn(&dir, port.number, &extra) {
                 return Self {
                     child,
                     dir,
@@ -44,7 +44,7 @@ impl Server {
     }
 
     pub fn port(&self) -> u16 {
-        self.port
+        self.port.number
     }
 
     pub fn pid(&self) -> u32 {
@@ -53,7 +53,7 @@ impl Server {
 
     /// `redis://127.0.0.1:<port>`.
     pub fn url(&self) -> String {
-        format!("redis://127.0.0.1:{}", self.port)
+        format!("redis://127.0.0.1:{}", self.port())
     }
 
     pub fn socket(&self) -> PathBuf {
@@ -67,7 +67,7 @@ impl Server {
 
     /// Opens a raw connection that bypasses the library.
     pub fn connection(&self) -> Connection {
-        Connection::to(self.port)
+        Connection::to(self.port())
     }
 
     /// Sends `SIGKILL` and waits for the process to exit.
@@ -79,7 +79,7 @@ impl Server {
     /// Kills the server and restarts it with the same port and directory.
     pub fn restart(&mut self) {
         self.kill();
-        self.child = spawn(&self.dir, self.port, &self.extra)
+        self.child = spawn(&self.dir, self.port(), &self.extra)
             .unwrap_or_else(|| panic!("redis-server failed to restart"));
     }
 
@@ -182,12 +182,30 @@ pub fn data_dir() -> tempfile::TempDir {
         .unwrap_or_else(|| tempfile::tempdir().expect("create the data directory"))
 }
 
-/// Returns a loopback port that is currently unused.
+/// A loopback port on which a server can listen, but which the kernel assigns to no other socket.
+/// Another test therefore cannot take it before the server starts, or after it has been killed.
+pub struct ReservedPort {
+    pub number: u16,
+    /// A connection to the port. The accepted end closes first, and so stays in `TIME_WAIT`.
+    _ends: [TcpStream; 2],
+}
+
+impl ReservedPort {
+    pub fn new() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("an address");
+        let connecting = TcpStream::connect(address).expect("connect to the port");
+        let (accepted, _) = listener.accept().expect("accept the connection");
+        Self {
+            number: address.port(),
+            _ends: [accepted, connecting],
+        }
+    }
+}
+
+/// Returns an unused loopback port, which stays reserved for a minute.
 pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0")
-        .and_then(|listener| listener.local_addr())
-        .expect("a free port")
-        .port()
+    ReservedPort::new().number
 }
 
 /// Spawns the server. Returns `None` if it exits before becoming ready.

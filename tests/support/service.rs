@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::geteuid;
 
-use super::server::{data_dir, free_port, signal, until_ready};
+use super::server::{ReservedPort, data_dir, free_port, signal, until_ready};
 
 /// The uid of `nobody`. PostgreSQL and PgBouncer refuse to run as root.
 const NOBODY_UID: u32 = 65534;
@@ -21,7 +21,7 @@ pub struct Service {
     kind: &'static Kind,
     child: Child,
     dir: tempfile::TempDir,
-    port: u16,
+    port: ReservedPort,
     /// The ports of its cluster peers or upstream server.
     peer_ports: Vec<u16>,
 }
@@ -82,7 +82,7 @@ impl Service {
 
     /// Starts PgBouncer in transaction pooling mode, with two connections to `upstream`.
     pub fn pgbouncer(upstream: &Self) -> Self {
-        Self::start(&PGBOUNCER, vec![upstream.port])
+        Self::start(&PGBOUNCER, vec![upstream.port()])
     }
 
     /// Starts MariaDB or MySQL with a passwordless `root` user and the database `app`.
@@ -91,7 +91,6 @@ impl Service {
         Self::start(&MYSQL, Vec::new())
     }
 
-    /// Starts a Redis server with AOF persistence, addressed by a `redisson://` URL.
     /// For benchmarks: flushes each commit to a disk.
     pub fn durable_postgres() -> Self {
         static DURABLE: Kind = Kind {
@@ -122,6 +121,7 @@ impl Service {
         Self::start_on_disk(&DURABLE)
     }
 
+    /// Starts a Redis server with AOF persistence, addressed by a `redisson://` URL.
     pub fn redisson() -> Self {
         Self::start(&REDISSON, Vec::new())
     }
@@ -202,8 +202,8 @@ impl Service {
     fn start_in(dir: tempfile::TempDir, kind: &'static Kind, peer_ports: Vec<u16>) -> Self {
         // Retry, because another process may bind the port before the server does.
         for _ in 0..20 {
-            let port = free_port();
-            if let Some(child) = spawn(kind, dir.path(), port, &peer_ports) {
+            let port = ReservedPort::new();
+            if let Some(child) = spawn(kind, dir.path(), port.number, &peer_ports) {
                 return Self {
                     kind,
                     child,
@@ -217,14 +217,14 @@ impl Service {
     }
 
     pub fn url(&self) -> String {
-        self.url_at(self.port)
+        self.url_at(self.port())
     }
 
     /// Returns a URL that lists all `members`.
     pub fn url_of(members: &[Self]) -> String {
         let hosts: Vec<_> = members
             .iter()
-            .map(|member| format!("127.0.0.1:{}", member.port))
+            .map(|member| format!("127.0.0.1:{}", member.port()))
             .collect();
         members[0]
             .kind
@@ -238,7 +238,7 @@ impl Service {
     }
 
     pub fn port(&self) -> u16 {
-        self.port
+        self.port.number
     }
 
     /// Crashes the server, preserving its data directory.
@@ -258,7 +258,7 @@ impl Service {
     /// Kills the server and restarts it with the same port and directory.
     pub fn restart(&mut self) {
         self.kill();
-        self.child = spawn(self.kind, self.dir.path(), self.port, &self.peer_ports)
+        self.child = spawn(self.kind, self.dir.path(), self.port(), &self.peer_ports)
             .expect("restart the server");
     }
 }

@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// Generous enough that it indicates a hang rather than a busy machine.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+const TICK: Duration = Duration::from_millis(50);
+
 /// Polls until `condition` holds. Panics after [`TEST_TIMEOUT`].
 #[track_caller]
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
@@ -37,7 +39,6 @@ pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
 /// but could not run, because the machine was busy or another branch of the test blocked it.
 #[track_caller]
 pub fn within<F: Future>(limit: Duration, future: F) -> impl Future<Output = F::Output> {
-    const TICK: Duration = Duration::from_millis(50);
     let caller = std::panic::Location::caller();
     async move {
         let mut future = pin!(future);
@@ -47,5 +48,16 @@ pub fn within<F: Future>(limit: Duration, future: F) -> impl Future<Output = F::
             }
         }
         panic!("{caller}: not finished within {limit:?}")
+    }
+}
+
+/// Awaits `future`, and returns how long that took, counted as [`within`] does.
+pub async fn time_without_stalls<F: Future>(future: F) -> (F::Output, Duration) {
+    let (mut future, mut elapsed) = (pin!(future), Duration::ZERO);
+    loop {
+        match timeout(TICK, &mut future).await {
+            Ok(output) => return (output, elapsed),
+            Err(_) => elapsed += TICK,
+        }
     }
 }
