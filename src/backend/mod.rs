@@ -101,6 +101,34 @@ impl BackendKind {
         Ok(handle)
     }
 
+    /// Returns whether nothing listens at any address of a URL's `hosts`.
+    #[cfg(feature = "network")]
+    pub async fn is_refused_by_all(self, hosts: &[String]) -> bool {
+        use crate::url::{HostPort, Topology::Sentinel, default_port};
+
+        let port = match self {
+            Self::Redis(Sentinel, _) | Self::Redisson(Sentinel, _) => default_port::SENTINEL,
+            Self::Redis(..) | Self::Redisson(..) | Self::Redlock(_) => default_port::REDIS,
+            Self::MySql => default_port::MYSQL,
+            Self::Postgres => default_port::POSTGRES,
+            Self::Etcd(_) => default_port::ETCD,
+            Self::ZooKeeper(_) => default_port::ZOOKEEPER,
+            Self::Memory => return false,
+        };
+        for host in hosts {
+            match HostPort::parse(host, port) {
+                Ok(host) if net::refuses_connections(&host).await => {}
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    #[cfg(not(feature = "network"))]
+    pub async fn is_refused_by_all(self, _: &[String]) -> bool {
+        false
+    }
+
     /// Returns whether the backend's tasks run on the background thread, where no application task
     /// can block them. Waking that thread costs little beside a commit, but much beside a Redis call.
     fn runs_in_background(self) -> bool {

@@ -19,6 +19,9 @@ use crate::url::HostPort;
 /// The head start of each address of a host over the next one.
 const ADDRESS_STAGGER: Duration = Duration::from_millis(50);
 
+/// A refusal takes one round trip.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How many addresses an [`AddressRotation`] remembers.
 const MAX_ROTATED_ADDRESSES: usize = 256;
 
@@ -35,6 +38,17 @@ pub async fn resolve_all(address: &HostPort) -> io::Result<Vec<SocketAddr>> {
     Ok(run_detached(move || query.to_socket_addrs())
         .await?
         .collect())
+}
+
+/// Returns whether every address of a host rejects a connection.
+pub async fn refuses_connections(host: &HostPort) -> bool {
+    let refuses = async {
+        match resolve_all(host).await {
+            Ok(addresses) => connect_to_any(&addresses).await.is_err(),
+            Err(_) => false,
+        }
+    };
+    timeout(REFUSAL_TIMEOUT, refuses).await.unwrap_or(false)
 }
 
 /// Host names that resolve without DNS.

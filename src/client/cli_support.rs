@@ -14,7 +14,7 @@ use crate::protocol::{Operation, Reply};
 
 /// Makes a refused connection an error at once, instead of retrying it.
 pub fn fail_fast(mut connect: Connect) -> Connect {
-    connect.fails_fast = true;
+    connect.options.fails_fast = true;
     connect
 }
 

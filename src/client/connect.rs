@@ -1,4 +1,4 @@
-//! The [`Connect`] builder, and the validation of its options.
+//! The [`Connect`] builder.
 
 use std::fmt::Display;
 use std::pin::Pin;
@@ -6,22 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
-use tokio::runtime::{Handle, RuntimeFlavor};
-use uuid::Uuid;
+use tokio::sync::OnceCell;
 
 use super::Client;
-use crate::backend::{BackendOptions, Credentials, Fetch, PasswordSource, Provider};
-use crate::engine::{IdlePolicy, LockTable, OpenStandby, Session, SessionConfig};
+use super::settings::{Options, PasswordSetting, Settings};
+use crate::backend::Credentials;
+use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::error::ConnectError;
-use crate::protocol::{Backend, BackendError, Event, Feature, MAX_LEASE, MIN_LEASE, TicketInfo};
-use crate::url::{BackendKind, Password, Url};
-
-const DEFAULT_LEASE: Duration = Duration::from_secs(30);
-const DEFAULT_UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
-const DEFAULT_NAMESPACE: &str = "lockwright";
-const MAX_IDENTIFIER_LEN: usize = 64;
-/// Leaves room for the process ID in the default client name.
-const MAX_HOST_NAME_LEN: usize = 48;
+use crate::protocol::{BackendError, Event, Feature, TicketInfo};
 
 /// A builder for a [`Client`], returned by [`Client::connect`]. Await it to connect.
 ///
@@ -59,51 +51,17 @@ const MAX_HOST_NAME_LEN: usize = 48;
 /// * [`ConnectError::Refused`] if the server rejects the client.
 #[must_use = "the client does not connect until this is awaited"]
 pub struct Connect {
-    url: String,
-    lease: Option<Duration>,
-    namespace: Option<String>,
-    name: Option<String>,
-    password: Option<PasswordSetting>,
-    #[cfg(feature = "any-tls")]
-    tls_config: Option<Arc<tokio_rustls::rustls::ClientConfig>>,
-    /// The settings were imported from a client whose certificates could not be read.
-    #[cfg_attr(not(feature = "any-tls"), allow(dead_code))]
-    needs_tls_config: bool,
-    unavailable_after: Option<Duration>,
-    replicas: Option<u8>,
+    pub(super) options: Options,
     idle_policy: IdlePolicy,
-    /// Whether a refused connection ends the handshake.
-    pub(super) fails_fast: bool,
-}
-
-enum PasswordSetting {
-    Function(Password),
-    Provider(Fetch),
-}
-
-/// The builder's options, merged with those of the URL and validated.
-struct Settings {
-    kind: BackendKind,
-    /// Only the backend-specific options remain in it.
-    url: Url,
-    backend: BackendOptions,
-    unavailable_after: Duration,
 }
 
 impl Connect {
     pub(super) fn new(url: String) -> Self {
         Self {
-            url,
-            lease: None,
-            namespace: None,
-            name: None,
-            password: None,
-            #[cfg(feature = "any-tls")]
-            tls_config: None,
-            needs_tls_config: false,
-            fails_fast: false,
-            unavailable_after: None,
-            replicas: None,
+            options: Options {
+                url,
+                ..Options::default()
+            },
             idle_policy: IdlePolicy::Release,
         }
     }
@@ -113,7 +71,7 @@ impl Connect {
     /// A watchdog renews the lease, so it does not limit how long a lock can be held. It must be
     /// between 1 second and 24 hours. The default is 30 seconds.
     pub fn lease(mut self, length: Duration) -> Self {
-        self.lease = Some(length);
+        self.options.lease = Some(length);
         self
     }
 
@@ -123,7 +81,7 @@ impl Connect {
     /// `lockwright`. On etcd, ZooKeeper and Redisson it is empty, so that lock names match those of
     /// other client libraries.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
-        self.namespace = Some(namespace.into());
+        self.options.namespace = Some(namespace.into());
         self
     }
 
@@ -132,7 +90,7 @@ impl Connect {
     /// A name has up to 64 ASCII letters, digits, `.`, `_` and `-`, and need not be unique. The
     /// default is the host name and the process ID.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.name = Some(name.into());
+        self.options.name = Some(name.into());
         self
     }
 
@@ -157,7 +115,7 @@ impl Connect {
     /// # }
     /// ```
     pub fn password(mut self, password: impl Fn() -> String + Send + Sync + 'static) -> Self {
-        self.password = Some(PasswordSetting::Function(Arc::new(password)));
+        self.options.password = Some(PasswordSetting::Function(Arc::new(password)));
         self
     }
 
@@ -195,7 +153,7 @@ impl Connect {
         E: Display + 'static,
     {
         let fetch = move || provider().map_err(|error| format!("{error:#}")).boxed();
-        self.password = Some(PasswordSetting::Provider(Arc::new(fetch)));
+        self.options.password = Some(PasswordSetting::Provider(Arc::new(fetch)));
         self
     }
 
@@ -210,13 +168,13 @@ impl Connect {
         mut self,
         config: impl Into<Arc<tokio_rustls::rustls::ClientConfig>>,
     ) -> Self {
-        self.tls_config = Some(config.into());
+        self.options.tls_config = Some(config.into());
         self
     }
 
     #[allow(dead_code, reason = "only some combinations of features need it")]
     pub(super) fn require_tls_config(mut self) -> Self {
-        self.needs_tls_config = true;
+        self.options.needs_tls_config = true;
         self
     }
 
@@ -225,7 +183,7 @@ impl Connect {
     ///
     /// This does not limit the wait for a contended lock. The default is 10 seconds.
     pub fn unavailable_after(mut self, limit: Duration) -> Self {
-        self.unavailable_after = Some(limit);
+        self.options.unavailable_after = Some(limit);
         self
     }
 
@@ -239,7 +197,7 @@ impl Connect {
     /// Waiting for replicas also delays the client's other requests. The memory backend ignores
     /// this option; PostgreSQL, MySQL, etcd and ZooKeeper reject it.
     pub fn replicas(mut self, count: u8) -> Self {
-        self.replicas = Some(count);
+        self.options.replicas = Some(count);
         self
     }
 
@@ -298,9 +256,11 @@ impl Connect {
     /// ```
     #[doc(alias = "connect_lazy")]
     pub fn lazy(self) -> Result<Client, ConnectError> {
-        let required = self.required_feature();
-        let client = self.open()?;
-        client.session().handshake_in_background(required);
+        let (required, settings) = (self.required_feature(), self.options.resolve()?);
+        let client = open(&settings, self.idle_policy, required)?;
+        client
+            .session()
+            .handshake_in_background(settings.server(), required);
         Ok(client)
     }
 
@@ -308,7 +268,7 @@ impl Connect {
     /// `lockwright dashboard`.
     #[doc(hidden)]
     pub async fn hand_overs(self, mut report: impl FnMut(Duration)) -> Result<(), ConnectError> {
-        let settings = self.resolve()?;
+        let settings = self.options.resolve()?;
         let mut observer = settings
             .kind
             .open_observer(settings.url, settings.backend)?;
@@ -325,16 +285,23 @@ impl Connect {
     }
 
     async fn connect(self) -> Result<Client, ConnectError> {
-        let (required, fails_fast) = (self.required_feature(), self.fails_fast);
-        let client = self.open()?;
+        let (required, settings) = (self.required_feature(), self.options.resolve()?);
+        let client = open(&settings, self.idle_policy, required)?;
         let session = client.session();
-        let stop_if_refused = |result: Result<(), BackendError>| match result {
-            Err(error) if fails_fast && error.is_connection_refused() => Ok(Err(error)),
-            result => result.map(Ok),
+        // A refusal can come from one host among several, or from a server that a host has named.
+        let is_down = OnceCell::new();
+        let probe = || settings.kind.is_refused_by_all(&settings.url.hosts);
+        let may_give_up =
+            |error: &BackendError| settings.backend.fails_fast && error.is_connection_refused();
+        let ping = |_| async {
+            match session.ping().await {
+                Err(error) if may_give_up(&error) && *is_down.get_or_init(probe).await => {
+                    Ok(Err(error))
+                }
+                result => result.map(Ok),
+            }
         };
-        session
-            .with_retry(|_| session.ping().map(stop_if_refused))
-            .await??;
+        session.with_retry(ping).await??;
         // The server may support less than its backend does in general.
         if let Some(feature) = required {
             session.capabilities().require(feature)?;
@@ -344,110 +311,40 @@ impl Connect {
 
     #[cfg(feature = "cli")]
     pub(super) fn resolved_namespace(self) -> Result<String, ConnectError> {
-        Ok(self.resolve()?.backend.namespace)
+        Ok(self.options.resolve()?.backend.namespace)
     }
 
     fn required_feature(&self) -> Option<Feature> {
         (self.idle_policy == IdlePolicy::Retain).then_some(Feature::ContentionEvents)
     }
-
-    /// Validates the settings and starts the client's tasks, without waiting for the backend.
-    fn open(self) -> Result<Client, ConnectError> {
-        let (idle_policy, required) = (self.idle_policy, self.required_feature());
-        let settings = self.resolve()?;
-        let backend = settings
-            .kind
-            .open(settings.url.clone(), &settings.backend)?;
-        let standby = settings.standby(&backend.backend);
-        #[cfg(feature = "metrics")]
-        crate::telemetry::describe_metrics();
-
-        let config = SessionConfig {
-            client_id: settings.backend.client_id,
-            lease: settings.backend.lease,
-            unavailable_after: settings.unavailable_after,
-        };
-        let session = Session::start(backend, config);
-        if let Some(open) = standby {
-            session.set_standby(open);
-        }
-        if let Some(feature) = required {
-            session.capabilities().require(feature)?;
-        }
-        Ok(Client::new(LockTable::new(session, idle_policy)))
-    }
-
-    fn resolve(self) -> Result<Settings, ConnectError> {
-        if Handle::try_current().is_err() {
-            return Err(ConnectError::invalid(
-                "cannot connect outside a tokio runtime (start one, or use lockwright::block_on)",
-            ));
-        }
-        let mut url = Url::parse(&self.url)?;
-        let kind = BackendKind::from_scheme(&url.scheme)?;
-        #[cfg(feature = "any-tls")]
-        {
-            if self.needs_tls_config && self.tls_config.is_none() {
-                return Err(ConnectError::invalid(
-                    "cannot read the certificates of the Redis client (pass them with `tls_config`)",
-                ));
-            }
-            url.tls_config = self.tls_config.filter(|_| kind != BackendKind::Memory);
-        }
-
-        // Consume each URL option even if it is overridden, or it would be rejected as unknown.
-        let lease = self.lease.or(url.take_duration("lease")?);
-        let unavailable_after = self
-            .unavailable_after
-            .or(url.take_duration("unavailable_after")?);
-        let replicas = self.replicas.or(take_replicas(&mut url)?);
-        let namespace = self.namespace.or(url.take_option("namespace"));
-        let name = self.name.or(url.take_option("name"));
-
-        let backend = BackendOptions {
-            lease: validate_lease(lease.unwrap_or(DEFAULT_LEASE))?,
-            namespace: resolve_namespace(namespace, kind)?,
-            client_id: new_client_id(&name.unwrap_or_else(default_client_name))?,
-            password: match self.password {
-                Some(PasswordSetting::Function(function)) => {
-                    Some(PasswordSource::Function(function))
-                }
-                Some(PasswordSetting::Provider(fetch)) => {
-                    Some(PasswordSource::Provider(Provider::new(fetch)))
-                }
-                None => url.password.clone().map(PasswordSource::Url),
-            },
-            fails_fast: self.fails_fast,
-            replicas: replicas.unwrap_or(0),
-        };
-        Ok(Settings {
-            kind,
-            url,
-            backend,
-            unavailable_after: unavailable_after.unwrap_or(DEFAULT_UNAVAILABLE_AFTER),
-        })
-    }
 }
 
-impl Settings {
-    /// Chooses how requests reach the server while the client's runtime is blocked or gone.
-    fn standby(&self, backend: &Arc<dyn Backend>) -> Option<OpenStandby> {
-        if self.kind.transport().is_some() {
-            // A Redis connection runs on the client's runtime, so this needs one of its own.
-            let (kind, url, mut options) = (self.kind, self.url.clone(), self.backend.clone());
-            options.client_id += ".standby";
-            options.fails_fast = true;
-            let open = move || Some(kind.open(url.clone(), &options).ok()?.backend);
-            return Some(Arc::new(open));
-        }
-        // Memory leases follow the runtime's clock. If that can be paused, no other thread shares it.
-        let is_pausable = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-        if self.kind == BackendKind::Memory && is_pausable {
-            return None;
-        }
-        let backend = backend.clone();
-        Some(Arc::new(move || Some(backend.clone())))
+/// Starts the client's tasks, without waiting for the backend.
+fn open(
+    settings: &Settings,
+    idle_policy: IdlePolicy,
+    required: Option<Feature>,
+) -> Result<Client, ConnectError> {
+    let backend = settings
+        .kind
+        .open(settings.url.clone(), &settings.backend)?;
+    let standby = settings.standby(&backend.backend);
+    #[cfg(feature = "metrics")]
+    crate::telemetry::describe_metrics();
+
+    let config = SessionConfig {
+        client_id: settings.backend.client_id.clone(),
+        lease: settings.backend.lease,
+        unavailable_after: settings.unavailable_after,
+    };
+    let session = Session::start(backend, config);
+    if let Some(open) = standby {
+        session.set_standby(open);
     }
+    if let Some(feature) = required {
+        session.capabilities().require(feature)?;
+    }
+    Ok(Client::new(LockTable::new(session, idle_policy)))
 }
 
 impl IntoFuture for Connect {
@@ -457,55 +354,4 @@ impl IntoFuture for Connect {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.connect())
     }
-}
-
-fn take_replicas(url: &mut Url) -> Result<Option<u8>, ConnectError> {
-    let count = url.take_option("replicas").map(|count| count.parse());
-    count.transpose().map_err(|_| {
-        ConnectError::invalid("invalid URL option `replicas`: expected a number from 0 to 255")
-    })
-}
-
-fn validate_lease(lease: Duration) -> Result<Duration, ConnectError> {
-    if !(MIN_LEASE..=MAX_LEASE).contains(&lease) {
-        return Err(ConnectError::invalid(format!(
-            "invalid lease {lease:?}: expected a duration from 1s to 24h"
-        )));
-    }
-    Ok(lease)
-}
-
-fn resolve_namespace(namespace: Option<String>, kind: BackendKind) -> Result<String, ConnectError> {
-    match namespace.as_deref() {
-        None | Some("") if kind.shares_locks_with_other_libraries() => Ok(String::new()),
-        None => Ok(DEFAULT_NAMESPACE.to_owned()),
-        Some(namespace) if is_identifier(namespace, "._:-") => Ok(namespace.to_owned()),
-        Some(_) => Err(ConnectError::invalid(
-            "invalid namespace: expected 1 to 64 ASCII letters, digits, '.', '_', ':' or '-'",
-        )),
-    }
-}
-
-fn new_client_id(name: &str) -> Result<String, ConnectError> {
-    if !is_identifier(name, "._-") {
-        return Err(ConnectError::invalid(
-            "invalid client name: expected 1 to 64 ASCII letters, digits, '.', '_' or '-'",
-        ));
-    }
-    // Use OS randomness: an application that seeds `fastrand` would otherwise get duplicate IDs.
-    let (random, _) = Uuid::new_v4().as_u64_pair();
-    Ok(format!("{name}-{random:016x}"))
-}
-
-fn default_client_name() -> String {
-    let mut host = gethostname::gethostname()
-        .to_string_lossy()
-        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    host.truncate(MAX_HOST_NAME_LEN);
-    format!("{host}-{}", std::process::id())
-}
-
-fn is_identifier(text: &str, punctuation: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
-    (1..=MAX_IDENTIFIER_LEN).contains(&text.len()) && text.chars().all(is_allowed)
 }

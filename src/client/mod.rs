@@ -10,6 +10,7 @@ mod connect;
 mod faults;
 #[cfg(feature = "driver")]
 mod import;
+mod settings;
 
 use std::fmt;
 use std::pin::pin;

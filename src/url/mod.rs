@@ -11,6 +11,8 @@
 //! translates the forms of other Redis clients, so that a backend sees only one spelling.
 
 mod cleanup;
+#[cfg(feature = "network")]
+pub mod default_port;
 mod dialects;
 mod scheme;
 #[cfg(test)]

@@ -6,6 +6,7 @@ use serde_json::Value;
 use crate::Result;
 use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
+use crate::support::proxy::Proxy;
 use crate::support::server::Server;
 use crate::support::time::eventually;
 
@@ -75,13 +76,13 @@ async fn reports_permission_persistence_and_replication_problems() -> Result {
 async fn reports_an_unreachable_redlock_server() -> Result {
     let fixture = Fixture::new().await?;
     let mut servers = [(); 3].map(|()| Server::start());
-    let hosts = servers
-        .each_ref()
-        .map(|server| format!("127.0.0.1:{}", server.port()))
-        .join(",");
     servers[2].kill();
+    let proxies = [0, 1].map(|index| Proxy::to(servers[index].port()));
+    proxies.iter().for_each(|proxy| proxy.fake_uptime(true));
+    let ports = [proxies[0].port(), proxies[1].port(), servers[2].port()];
+    let hosts = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
     let outcome = fixture
-        .run(&format!("doctor --url redlock://{hosts}?lease=1s"))
+        .run(&format!("doctor --url redlock://{hosts}"))
         .await?;
     outcome.assert_code(1).assert_stdout("refused");
     assert_eq!(outcome.stdout.matches("FAIL").count(), 1, "{outcome:?}");

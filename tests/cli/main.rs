@@ -10,6 +10,7 @@ mod harness;
 mod support;
 
 mod dashboard;
+mod dead_hosts;
 mod doctor;
 mod generate;
 mod ls;

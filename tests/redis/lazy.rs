@@ -35,6 +35,10 @@ async fn lazy_client_recovers_when_the_server_appears() -> Result {
     with_timeout("the lock", waiter).await??.unlock().await?;
     assert_eq!(count_lines("cannot connect"), 1);
     assert_eq!(count_lines("connected to the lock backend"), 1);
+    assert_eq!(
+        count_lines(&format!("server=127.0.0.1:{}", proxy.port())),
+        1
+    );
     assert!(client.faults().is_err(), "only memory:// simulates faults");
     Ok(())
 }

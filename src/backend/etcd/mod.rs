@@ -40,7 +40,7 @@ use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, BackendHandle, Capabilities, Check, Feature, Request, Result};
-use crate::url::{HostPort, Transport, Url};
+use crate::url::{HostPort, Transport, Url, default_port};
 
 /// The valid URL options, for error messages.
 const URL_OPTIONS: &[&str] = &[
@@ -65,7 +65,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     renewal_batch_size: 1,
 };
 
-const DEFAULT_PORT: u16 = 2379;
+const DEFAULT_PORT: u16 = default_port::ETCD;
 /// Assumed to be longer than any request can be delayed.
 const TOMBSTONE_TTL: Duration = Duration::from_secs(60 * 60);
 

@@ -9,9 +9,9 @@ use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::BackendError;
-use crate::url::{HostPort, Url};
+use crate::url::{HostPort, Url, default_port};
 
-const DEFAULT_PORT: u16 = 3306;
+const DEFAULT_PORT: u16 = default_port::MYSQL;
 const DEFAULT_USER: &str = "root";
 
 /// The pauses after the client has rejected a server's certificate or authentication method.

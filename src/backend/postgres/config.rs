@@ -9,9 +9,9 @@ use crate::backend::credentials::PasswordSource;
 use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::url::{HostPort, Url, fixed_password};
+use crate::url::{HostPort, Url, default_port, fixed_password};
 
-const DEFAULT_PORT: u16 = 5432;
+const DEFAULT_PORT: u16 = default_port::POSTGRES;
 const DEFAULT_USER: &str = "postgres";
 
 /// The valid URL options, for error messages.

@@ -16,7 +16,7 @@ use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 #[cfg(feature = "any-tls")]
 use crate::tls::TlsOptions;
-use crate::url::{HostPort, Topology, Transport, Url, fixed_password};
+use crate::url::{HostPort, Topology, Transport, Url, default_port, fixed_password};
 
 /// How long a server may go without replying, not counting latency, before it counts as
 /// unavailable. The connection policy decides when its socket is closed.
@@ -26,8 +26,8 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// phase takes up to four round trips.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub const DEFAULT_PORT: u16 = 6379;
-const DEFAULT_SENTINEL_PORT: u16 = 26379;
+pub const DEFAULT_PORT: u16 = default_port::REDIS;
+const DEFAULT_SENTINEL_PORT: u16 = default_port::SENTINEL;
 
 /// How to connect to a server.
 #[derive(Clone)]

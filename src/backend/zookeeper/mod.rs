@@ -31,7 +31,7 @@ use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, BackendHandle, Capabilities, Check, Feature, Request, Result};
-use crate::url::{HostPort, Transport, Url};
+use crate::url::{HostPort, Transport, Url, default_port};
 
 /// The valid URL options, for error messages.
 const URL_OPTIONS: &[&str] = &[
@@ -58,7 +58,7 @@ const CAPABILITIES: Capabilities = Capabilities {
     renewal_batch_size: 100,
 };
 
-const DEFAULT_PORT: u16 = 2181;
+const DEFAULT_PORT: u16 = default_port::ZOOKEEPER;
 
 /// Opens the backend, which connects in the background.
 pub fn open(

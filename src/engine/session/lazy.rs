@@ -32,14 +32,14 @@ pub(super) struct Handshake {
 
 impl Session {
     /// Repeats the handshake until it finds a server that has the `required` feature.
-    pub fn handshake_in_background(self: &Arc<Self>, required: Option<Feature>) {
+    pub fn handshake_in_background(self: &Arc<Self>, server: String, required: Option<Feature>) {
         let handshake = &self.handshake;
         *handshake.error.lock_unpoisoned() = Some(BackendError::transient("not connected yet"));
         handshake.is_pending.store(true, Ordering::Release);
         if let Some(feature) = required {
             let _ = handshake.required.set(feature);
         }
-        runtime::spawn(repeat_handshake(Arc::downgrade(self)));
+        runtime::spawn(repeat_handshake(Arc::downgrade(self), server));
     }
 
     /// Like [`ping`](Self::ping), but also completes a pending handshake. Success therefore means
@@ -73,7 +73,7 @@ impl Session {
     }
 }
 
-async fn repeat_handshake(session: Weak<Session>) {
+async fn repeat_handshake(session: Weak<Session>, server: String) {
     let (started, log) = (Instant::now(), ConnectionLog::default());
     while let Some(session) = session.upgrade()
         && session.ensure_open().is_ok()
@@ -81,7 +81,7 @@ async fn repeat_handshake(session: Weak<Session>) {
         let result = session.check_ready().await;
         drop(session);
         match result {
-            Ok(()) => return log.connected(&"the backend"),
+            Ok(()) => return log.connected(&server),
             Err(BackendError::Permanent(cause)) => {
                 log.refused(&cause);
                 sleep(REFUSED_RETRY_DELAY).await;
