@@ -1,10 +1,11 @@
 //! Redlock: a lock is held while a majority of independent servers grants it.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockwright::{Client, ConnectError, LockError, Owner};
+use lockwright::{Client, ConnectError, LockError, LossReason, Owner};
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -13,39 +14,48 @@ use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::support::progress::count_reaches;
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{TEST_TIMEOUT, eventually, time_without_stalls, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
-/// Uses a short lease, because a server cannot vote until it has been up for one lease.
-fn url(ports: impl IntoIterator<Item = u16>) -> String {
+/// For servers that have to be up for one lease. A vote is then valid for less than a second.
+const SHORT_LEASE: Duration = Duration::from_secs(2);
+/// For tests that wait until a vote or a hold would have expired.
+const MEDIUM_LEASE: Duration = Duration::from_secs(6);
+const LEASE: Duration = Duration::from_secs(30);
+
+fn url(ports: impl IntoIterator<Item = u16>, lease: Duration) -> String {
     let hosts: Vec<_> = ports
         .into_iter()
         .map(|port| format!("127.0.0.1:{port}"))
         .collect();
-    format!("redlock://{}?lease=2s", hosts.join(","))
+    format!("redlock://{}?lease={lease:?}", hosts.join(","))
+}
+
+/// Returns a proxy through which `server` can vote at once.
+fn aged_proxy(server: &Server) -> Proxy {
+    let proxy = Proxy::to(server.port());
+    proxy.fake_uptime(true);
+    proxy
 }
 
 /// Starts three servers that can vote and `N` clients. Each client has a proxy per server, listed
 /// in the order in which the client contacts them.
-async fn start_quorum<const N: usize>() -> Result<([Server; 3], [[Proxy; 3]; N], [Client; N])> {
+async fn start_quorum<const N: usize>(
+    lease: Duration,
+) -> Result<([Server; 3], [[Proxy; 3]; N], [Client; N])> {
     let servers: [Server; 3] = std::array::from_fn(|_| Server::start());
-    // No server can vote any earlier, and polling would slow down concurrent scenarios.
-    sleep(2 * SECOND).await;
-    eventually("the servers to become eligible", || {
-        servers.iter().all(can_vote)
-    })
-    .await;
+
     let address = |proxy: &Proxy| format!("127.0.0.1:{}", proxy.port());
     let proxies: [[Proxy; 3]; N] = std::array::from_fn(|_| {
         loop {
-            let proxies = servers.each_ref().map(|server| Proxy::to(server.port()));
+            let proxies = servers.each_ref().map(aged_proxy);
             if proxies.is_sorted_by_key(address) {
                 break proxies;
             }
         }
     });
     let connect = |proxies: &[Proxy; 3]| {
-        Client::connect(url(proxies.each_ref().map(Proxy::port))).into_future()
+        Client::connect(url(proxies.each_ref().map(Proxy::port), lease)).into_future()
     };
     let clients = try_join_all(proxies.each_ref().map(connect)).await?;
     Ok((
@@ -55,7 +65,7 @@ async fn start_quorum<const N: usize>() -> Result<([Server; 3], [[Proxy; 3]; N],
     ))
 }
 
-/// Whether the server has been up for a lease, not counting the partial first second.
+/// Whether the server has been up for the short lease, not counting the partial first second.
 fn can_vote(server: &Server) -> bool {
     let info = server.connection().ok(&["INFO", "server"]).text();
     let uptime = info
@@ -85,9 +95,7 @@ fn partition(proxy: &Proxy) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn quorum_behaves_like_a_single_server() -> Result {
-    let servers: [Server; 3] = std::array::from_fn(|_| Server::start());
-    let url = url(servers.each_ref().map(Server::port));
-    let (one, other) = tokio::try_join!(Client::connect(&url), Client::connect(&url))?;
+    let (_servers, _proxies, [one, other]) = start_quorum(LEASE).await?;
     let guard = one.lock("a").await?;
     assert!(other.lock("a").try_lock().await?.is_none());
     let next = tokio::spawn(other.fair_lock("a").lock());
@@ -97,12 +105,11 @@ async fn quorum_behaves_like_a_single_server() -> Result {
     guard.unlock().await?;
     let next = with_timeout("the lock", next).await??;
     assert!(next.token() > token);
+    let kept_at = Instant::now();
     next.keep_for(SECOND).await?;
-    assert!(one.lock("a").try_lock().await?.is_none());
-    with_timeout("the lock", one.lock("a").lock())
-        .await?
-        .unlock()
-        .await?;
+    let guard = with_timeout("the lock", one.lock("a").lock()).await?;
+    assert!(kept_at.elapsed() > 900 * MILLI);
+    guard.unlock().await?;
 
     let (reader, other_reader) = (
         one.rw_lock("b").read().await?,
@@ -140,29 +147,35 @@ async fn quorum_behaves_like_a_single_server() -> Result {
 async fn tolerates_two_of_five_servers_failing() -> Result {
     let mut servers: [Server; 5] = std::array::from_fn(|_| Server::start());
     let proxies = servers.each_ref().map(|server| Proxy::to(server.port()));
-    let url = url(proxies.each_ref().map(Proxy::port));
+    let url = url(proxies.each_ref().map(Proxy::port), SHORT_LEASE) + "&unavailable_after=20s";
     let clients = try_join_all((0..3).map(|_| Client::connect(&url).into_future())).await?;
-    let (active, last_token, sections) = (AtomicI64::new(0), AtomicI64::new(0), AtomicU64::new(0));
+    let sections = Mutex::new(Vec::new());
+    let section_count = || sections.lock().unwrap().len();
     let stop = AtomicBool::new(false);
     let contend = async |number: usize| {
         let lock = clients[number % 3].lock("a");
         while !stop.load(SeqCst) {
             let guard = lock.lock().await?;
-            assert_eq!(active.fetch_add(1, SeqCst), 0, "mutual exclusion violated");
-            assert!(
-                last_token.swap(guard.token(), SeqCst) < guard.token(),
-                "tokens should increase"
-            );
+            let start = Instant::now();
+            let expiry = start + guard.remaining();
             sleep(MILLI).await;
-            active.fetch_sub(1, SeqCst);
-            guard.unlock().await?;
-            sections.fetch_add(1, SeqCst);
+            let end = Instant::now();
+            // A stall of the machine can outlast the lease. No fault of a server may end it early.
+            if end < expiry {
+                sections.lock().unwrap().push((start..end, guard.token()));
+            }
+            let is_expired = guard.loss_reason() == Some(LossReason::Expired);
+            let is_released = guard.unlock().await.is_ok();
+            assert!(
+                is_released || is_expired || Instant::now() >= expiry,
+                "lost early"
+            );
         }
         anyhow::Ok(())
     };
     let assert_progress = async |phase: &str| {
-        let (started, target) = (Instant::now(), sections.load(SeqCst) + 30);
-        count_reaches(phase, target + 1, async || sections.load(SeqCst)).await;
+        let (started, target) = (Instant::now(), section_count() + 30);
+        count_reaches(phase, target + 1, async || section_count()).await;
         println!("{phase}: {:?}", started.elapsed());
     };
     let faults = async {
@@ -194,6 +207,13 @@ async fn tolerates_two_of_five_servers_failing() -> Result {
         Ok(())
     };
     tokio::try_join!(try_join_all((0..9).map(contend)), faults)?;
+    for pair in sections.into_inner()?.windows(2) {
+        let [(first, first_token), (second, second_token)] = pair else {
+            unreachable!()
+        };
+        assert!(first.end <= second.start, "mutual exclusion violated");
+        assert!(first_token < second_token, "tokens should increase");
+    }
     wait_until_no_locks(&clients[0]).await;
     Ok(())
 }
@@ -204,19 +224,23 @@ async fn tolerates_two_of_five_servers_failing() -> Result {
 #[ignore = "needs Redis"]
 async fn restarted_server_cannot_vote_for_one_lease() -> Result {
     let mut servers: [Server; 3] = std::array::from_fn(|_| Server::start());
-    let proxies = || servers.each_ref().map(|server| Proxy::to(server.port()));
+    let proxies = || servers.each_ref().map(aged_proxy);
     let (proxies, other_proxies) = (proxies(), proxies());
     let (holder, other) = (
-        url(proxies.each_ref().map(Proxy::port)),
-        url(other_proxies.each_ref().map(Proxy::port)),
+        url(proxies.each_ref().map(Proxy::port), MEDIUM_LEASE),
+        url(other_proxies.each_ref().map(Proxy::port), MEDIUM_LEASE),
     );
     proxies[2].refuse(true);
     other_proxies[1].refuse(true);
-    let (holder, other) = tokio::try_join!(Client::connect(holder), Client::connect(other))?;
+    let (holder, other) = tokio::try_join!(
+        Client::connect(holder),
+        Client::connect(other).unavailable_after(TEST_TIMEOUT)
+    )?;
     let guard = holder.lock("a").await?;
     proxies
         .iter()
         .for_each(|proxy| proxy.black_hole(Direction::ToServer)); // prevent renewal
+    other_proxies[0].fake_uptime(false);
     servers[0].restart();
     let next = with_timeout("the lock", other.lock("a").lock()).await?;
     assert!(!guard.is_held(), "mutual exclusion violated");
@@ -229,13 +253,10 @@ async fn restarted_server_cannot_vote_for_one_lease() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn kept_lock_survives_a_server_restart() -> Result {
-    let (mut servers, proxies, [one, other]) = start_quorum().await?;
+    let (mut servers, proxies, [one, other]) = start_quorum(LEASE).await?;
     one.lock("a").await?.keep_for(600 * SECOND).await?;
     servers[0].restart();
-    eventually("the restarted server to become eligible", || {
-        can_vote(&servers[0])
-    })
-    .await;
+
     partition(&proxies[1][1]);
     with_timeout("a quorum of two servers", async {
         while !matches!(other.lock("b").try_lock().await, Ok(Some(_))) {
@@ -254,7 +275,7 @@ async fn kept_lock_survives_a_server_restart() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn cancelled_keep_for_is_undone_on_every_server() -> Result {
-    let (servers, proxies, [one, other]) = start_quorum().await?;
+    let (servers, proxies, [one, other]) = start_quorum(LEASE).await?;
     let guard = one.lock("a").await?;
     proxies[0]
         .iter()
@@ -280,7 +301,7 @@ async fn cancelled_keep_for_is_undone_on_every_server() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn minority_client_does_not_block_others() -> Result {
-    let (_servers, proxies, [one, isolated]) = start_quorum().await?;
+    let (_servers, proxies, [one, isolated]) = start_quorum(LEASE).await?;
     proxies[1][1..].iter().for_each(partition);
     with_timeout("the partition to take effect", async {
         while isolated.lock("b").try_lock().await.is_ok() {
@@ -308,7 +329,7 @@ async fn minority_client_does_not_block_others() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn force_release_wins_against_renewal() -> Result {
-    let (servers, proxies, [one, operator]) = start_quorum().await?;
+    let (servers, proxies, [one, operator]) = start_quorum(LEASE).await?;
     let guard = one.lock("a").await?;
     eventually("the third vote", || !servers.iter().any(is_free)).await;
     proxies[1][1].delay(20 * MILLI);
@@ -323,18 +344,18 @@ async fn force_release_wins_against_renewal() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn waiters_miss_no_wakeups() -> Result {
-    let (_servers, _proxies, clients) = start_quorum::<3>().await?;
+    let (_servers, _proxies, clients) = start_quorum::<3>(LEASE).await?;
     let late = try_join_all(clients.iter().enumerate().map(async |(number, client)| {
         let mut late = 0;
         for _ in 0..60 {
-            let requested_at = Instant::now();
             let lock = if number == 0 {
                 client.lock("a")
             } else {
                 client.rw_lock("a").read()
             };
-            lock.await?.unlock().await?;
-            late += usize::from(requested_at.elapsed() > SECOND);
+            let (guard, waited) = time_without_stalls(lock.lock()).await;
+            guard?.unlock().await?;
+            late += usize::from(waited > SECOND);
         }
         anyhow::Ok(late)
     }))
@@ -350,7 +371,7 @@ async fn waiters_miss_no_wakeups() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn renewal_does_not_resurrect_a_released_lock() -> Result {
-    let (servers, proxies, [one]) = start_quorum().await?;
+    let (servers, proxies, [one]) = start_quorum(SHORT_LEASE).await?;
     proxies[0].iter().for_each(|proxy| proxy.delay(5 * MILLI));
     // A vote times out after a fifth of the lease, which a slow machine can need for a large burst.
     let turns = Semaphore::new(10);
@@ -373,15 +394,21 @@ async fn renewal_does_not_resurrect_a_released_lock() -> Result {
 #[ignore = "needs Redis"]
 fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
     let scenario = async |fault: &str, victim: usize| {
-        let (mut servers, _proxies, [holder, other]) = start_quorum().await?;
+        let (mut servers, proxies, [holder, other]) = start_quorum(MEDIUM_LEASE).await?;
+        proxies
+            .iter()
+            .for_each(|proxies| proxies[victim].fake_uptime(false));
         let guard = holder.lock("a").await?;
         match fault {
             "kill" => servers[victim].kill(),
             "restart" => servers[victim].restart(),
             command => drop(servers[victim].connection().ok(&[command])),
         }
-        // Two leases, in which a restarted server can also vote again.
-        let rival = other.lock("a").try_lock_for(4 * SECOND).await?;
+        // More than a lease, so that a restarted server can also vote again.
+        let rival = other
+            .lock("a")
+            .try_lock_for(MEDIUM_LEASE + 3 * SECOND)
+            .await?;
         assert!(
             rival.is_none() && guard.is_held(),
             "{fault} on server {victim}"
@@ -390,26 +417,25 @@ fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
         with_timeout("the loss notification", guard.lost()).await;
         anyhow::Ok(())
     };
-    for fault in ["FLUSHALL", "kill", "restart"] {
-        let run = |victim| {
-            let runtime = Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(scenario(fault, victim))
-        };
-        std::thread::scope(|scope| {
-            [0, 1, 2]
-                .map(|victim| scope.spawn(move || run(victim)))
-                .into_iter()
-                .try_for_each(|thread| thread.join().expect("the scenario should not panic"))
-        })?;
-    }
-    Ok(())
+    let run = |fault, victim| {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(scenario(fault, victim))
+    };
+    std::thread::scope(|scope| {
+        ["FLUSHALL", "kill", "restart"]
+            .map(|fault| [0, 1, 2].map(|victim| scope.spawn(move || run(fault, victim))))
+            .into_iter()
+            .flatten()
+            .try_for_each(|thread| thread.join().expect("the scenario should not panic"))
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn one_server_under_two_addresses_has_one_vote() -> Result {
-    let (mut servers, [proxies], _clients) = start_quorum().await?;
-    let url = url([servers[0].port(), proxies[0].port(), servers[1].port()]);
+    let mut servers = [(); 2].map(|()| Server::start());
+    let proxies = [0, 0, 1].map(|index| aged_proxy(&servers[index]));
+    let url = url(proxies.each_ref().map(Proxy::port), LEASE);
     let client = Client::connect(url).await?;
     client.lock("a").await?.unlock().await?;
     servers[1].kill();
@@ -424,7 +450,7 @@ async fn one_server_under_two_addresses_has_one_vote() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn split_vote_with_an_owner_resolves() -> Result {
-    let (servers, proxies, [holder, with_owner, plain]) = start_quorum().await?;
+    let (servers, proxies, [holder, with_owner, plain]) = start_quorum(MEDIUM_LEASE).await?;
     proxies.iter().for_each(|proxies| partition(&proxies[0]));
     let guard = holder.lock("a").await?;
     let queue_length = |server: &Server| {
@@ -451,7 +477,7 @@ async fn split_vote_with_an_owner_resolves() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn owner_that_queued_behind_a_vote_still_reenters() -> Result {
-    let (servers, proxies, [client, other]) = start_quorum().await?;
+    let (servers, proxies, [client, other]) = start_quorum(LEASE).await?;
     partition(&proxies[0][0]);
     let owner = Owner::new();
     let outer = owner.scope(client.lock("a")).await?;
