@@ -8,7 +8,7 @@ use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Guard, LockError};
 use tokio::time::sleep;
 
-use crate::clients::wait_until_no_locks;
+use crate::clients::{connect_patiently, wait_until_no_locks};
 use crate::harness::{command, connect};
 use crate::support::cluster::Cluster;
 use crate::support::progress::Progress;
@@ -155,10 +155,12 @@ async fn batch_at_maxmemory_releases_and_refuses_new_locks() -> Result {
 async fn missing_replica_fails_only_the_grants_of_a_batch() -> Result {
     let server = Server::start();
     let _held = connect(server.url()).await.lock("held").await?;
-    let client = Client::connect(server.url())
-        .replicas(1)
-        .unavailable_after(SECOND)
-        .await?;
+    let client = connect_patiently(
+        Client::connect(server.url())
+            .replicas(1)
+            .unavailable_after(SECOND),
+    )
+    .await;
     let (results, busy) = tokio::join!(lock_each(&client, 5), client.lock("held").try_lock());
     assert!(
         results
@@ -182,10 +184,13 @@ async fn requests_do_not_wait_for_earlier_replies() {
     let proxy = Proxy::to(server.port());
     let client = connect(proxy.url()).await;
     proxy.black_hole(Direction::ToClient);
+    // In real time, a stall could make the client give up the connection halfway.
+    tokio::time::pause();
     for n in 0..10 {
         tokio::spawn(client.lock(n.to_string()).lock());
         sleep(10 * MILLI).await;
     }
+    tokio::time::resume();
     eventually("all requests", || command(&server, "DBSIZE").int() == 10).await;
 }
 

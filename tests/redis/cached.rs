@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
-use lockwright::LockError;
+use lockwright::{Client, LockError};
 use tokio::time::{Instant, sleep};
 
+use crate::clients::{connect_patiently, wait_for_waiters};
 use crate::harness::connect;
 use crate::support::cluster::Cluster;
 use crate::support::logs;
@@ -64,9 +65,16 @@ async fn write_invalidates_all_caches_in_one_round_trip() -> Result {
     };
     assert!(read().await.into_iter().all(|read| *read.unwrap() == 100));
     proxies.iter().for_each(|proxy| proxy.delay(latency));
-    let started = Instant::now();
-    let write_guard = writer.lock("price").await?;
-    assert!(started.elapsed() < 3 * latency, "{:?}", started.elapsed());
+    // A waiter that is not polled sends no second request.
+    let (mut write, published) = (
+        Box::pin(writer.lock("price").lock()),
+        server.command_calls(&["publish"]),
+    );
+    assert!((&mut write).now_or_never().is_none());
+    eventually("the request", || server.command_calls(&["rpush"]) > 0).await;
+    assert!(server.command_calls(&["publish"]) >= published + 3);
+    wait_for_waiters(&writer, "price", 0).await;
+    let write_guard = write.await?;
     price.store(80, SeqCst);
     write_guard.unlock().await?;
     assert!(read().await.into_iter().all(|read| *read.unwrap() == 80));
@@ -115,7 +123,7 @@ async fn reconnect_revalidates_without_reloading() -> Result {
 #[ignore = "needs Redis"]
 async fn concurrent_callers_share_one_outage() -> Result {
     let mut server = Server::start();
-    let client = connect(server.url() + "?unavailable_after=1s").await;
+    let client = connect_patiently(Client::connect(server.url()).unavailable_after(SECOND)).await;
     let cached = client.rw_lock("a").cached();
     let get = || Box::pin(cached.get(async { Ok::<_, LockError>(1) }));
     let value = get().await?;
@@ -132,7 +140,7 @@ async fn concurrent_callers_share_one_outage() -> Result {
 #[ignore = "needs Redis"]
 async fn idle_cache_renews_only_its_volume_lease() -> Result {
     let server = Server::start();
-    let cache = connect(server.url() + "?lease=3s").await.cache("c", 400);
+    let cache = connect(server.url() + "?lease=6s").await.cache("c", 400);
     for key in 0..400 {
         cache.get(&key.to_string(), async { anyhow::Ok(1) }).await?;
     }
@@ -141,7 +149,7 @@ async fn idle_cache_renews_only_its_volume_lease() -> Result {
     sleep(4 * SECOND).await;
     let renewals = server.command_calls(&["hmget"]) - before;
     assert!(
-        (1..=2 * started.elapsed().as_secs()).contains(&renewals),
+        (1..=started.elapsed().as_secs()).contains(&renewals),
         "{renewals}"
     );
     assert_eq!(cache.entry_count(), 400);

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{MARGIN, connect};
 use crate::support::server::Server;
-use crate::support::time::with_timeout;
+use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result};
 
 /// Polls `work` at most `times` times, then drops it.
@@ -82,7 +82,7 @@ async fn cancelled_writer_unblocks_queued_readers() -> Result {
     wait_for_waiters(&one, "a", 3).await;
     writer.abort();
     for read in queued_readers {
-        timeout(MARGIN, read).await???.unlock().await?;
+        within(MARGIN, read).await??.unlock().await?;
     }
     assert!(reader.is_held());
     Ok(())

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{ContendedLock, MARGIN, command, connect};
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::server::Server;
 use crate::support::slow_link::SlowLink;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{eventually, within};
 use crate::{MILLI, Result, SECOND};
 
 /// The server grants the names, but the client never receives the reply.
@@ -22,8 +22,8 @@ async fn lock_all_survives_a_lost_reply() -> Result {
     let proxy = Proxy::to(server.port());
     let client = connect(proxy.url()).await;
     proxy.inject("\r\nall\r\n", Fault::TruncateReply(0), 1);
-    timeout(5 * SECOND, client.lock_all(["a", "b"]).lock())
-        .await??
+    within(5 * SECOND, client.lock_all(["a", "b"]).lock())
+        .await?
         .unlock()
         .await?;
     assert_eq!(proxy.clear_faults(), 0);
@@ -101,17 +101,12 @@ async fn polling_recovers_from_a_lost_message() -> Result {
     let cached = reader.rw_lock("a").cached();
     cached.get(async { Ok::<_, LockError>(()) }).await?;
     proxy.inject("wanted reader", Fault::Drop, 1);
-    let started = Instant::now();
-    with_timeout("the lock", writer.lock("a").lock())
+    within(1500 * MILLI + MARGIN, writer.lock("a").lock())
         .await?
         .unlock()
         .await?;
     assert_eq!(proxy.clear_faults(), 0);
-    assert!(
-        started.elapsed() < 1500 * MILLI + MARGIN,
-        "{:?}",
-        started.elapsed()
-    );
+
     Ok(())
 }
 
@@ -136,8 +131,8 @@ async fn late_or_duplicate_requests_do_not_affect_later_holds() -> Result {
         );
         again.unlock().await?;
         proxy.replay();
-        timeout(SECOND + MARGIN, other.lock("a").lock())
-            .await??
+        within(SECOND + MARGIN, other.lock("a").lock())
+            .await?
             .unlock()
             .await?;
         wait_until_no_locks(&other).await;

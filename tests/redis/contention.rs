@@ -20,9 +20,11 @@ use crate::support::time::with_timeout;
 use crate::support::worker::{self, Worker};
 use crate::{MILLI, Result};
 
-const LEASE: Duration = Duration::from_secs(3);
+/// The lease of the workers that will be killed. On a busy machine, they can also lose a lock.
+const DOOMED_LEASE: Duration = Duration::from_secs(3);
 
 const WORKERS: usize = 8;
+const DOOMED_WORKERS: usize = 3;
 
 const NAMES: [&str; 10] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
 
@@ -54,7 +56,7 @@ async fn run_on_cluster_with_clock_skew() -> Result {
             .iter()
             .for_each(|node| drop(node.connection().call(&set_token)));
     }
-    let pool = WorkerPool::new(cluster.url());
+    let pool = WorkerPool::new(cluster.url(), 0);
     pool.assert_all_progress().await;
     sleep(run_duration()).await;
     pool.assert_all_progress().await;
@@ -63,13 +65,13 @@ async fn run_on_cluster_with_clock_skew() -> Result {
 
 async fn run_with_worker_crashes() -> Result {
     let server = Server::start();
-    let mut pool = WorkerPool::new(server.url());
+    let mut pool = WorkerPool::new(server.url(), DOOMED_WORKERS);
     pool.assert_all_progress().await;
     sleep(run_duration()).await;
-    for _ in 0..2 {
+    for is_doomed in [true, false] {
         pool.assert_all_progress().await;
-        for worker_id in 0..3 {
-            pool.workers[worker_id] = pool.worker(worker_id); // dropping the old worker kills it
+        for worker_id in 0..DOOMED_WORKERS {
+            pool.workers[worker_id] = pool.worker(worker_id, is_doomed); // dropping the old worker kills it
         }
     }
     pool.assert_all_progress().await;
@@ -89,22 +91,22 @@ struct WorkerPool {
 }
 
 impl WorkerPool {
-    fn new(url: String) -> Self {
+    fn new(url: String, doomed_workers: usize) -> Self {
         let mut pool = Self {
             url,
             fence: Fence::start(),
             workers: Vec::new(),
         };
         pool.workers = (0..WORKERS)
-            .map(|worker_id| pool.worker(worker_id))
+            .map(|worker_id| pool.worker(worker_id, worker_id < doomed_workers))
             .collect();
         pool
     }
 
-    fn worker(&self, worker_id: usize) -> Worker {
+    fn worker(&self, worker_id: usize, is_doomed: bool) -> Worker {
         Worker::start(
             "contention::processes_respect_locks_and_permit_limits",
-            &format!("{} {} {worker_id}", self.url, self.fence.port()),
+            &format!("{} {} {worker_id} {is_doomed}", self.url, self.fence.port()),
         )
     }
 
@@ -155,10 +157,17 @@ impl WorkerPool {
 
 /// The main loop of a worker process: contends until the parent sends a command.
 async fn run_worker(config: &str) -> Result {
-    let [url, fence, worker_id] = config.split(' ').collect::<Vec<_>>()[..] else {
+    let [url, fence, worker_id, is_doomed] = config.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{config}")
     };
-    let client = Client::connect(url).lease(LEASE).await?;
+    let is_doomed: bool = is_doomed.parse()?;
+    let connect = Client::connect(url);
+    let client = if is_doomed {
+        connect.lease(DOOMED_LEASE)
+    } else {
+        connect
+    }
+    .await?;
     let (mut names, mut permits) = (Writer::to(fence.parse()?), Writer::to(fence.parse()?));
     let stop = AtomicBool::new(false);
     let finish = async {
@@ -167,8 +176,8 @@ async fn run_worker(config: &str) -> Result {
         Ok(())
     };
     tokio::try_join!(
-        contend_for_names(&client, &mut names, worker_id, &stop),
-        contend_for_permits(&client, &mut permits, worker_id, &stop),
+        contend_for_names(&client, &mut names, worker_id, is_doomed, &stop),
+        contend_for_permits(&client, &mut permits, worker_id, is_doomed, &stop),
         finish
     )?;
     client.close().await;
@@ -176,10 +185,17 @@ async fn run_worker(config: &str) -> Result {
     Ok(())
 }
 
+/// Returns how many permits a worker registers with the resource. A doomed one only checks for
+/// other holders, because it could still be registered after its lease has expired.
+fn registered(permits: u32, is_doomed: bool) -> i64 {
+    if is_doomed { 0 } else { permits.into() }
+}
+
 async fn contend_for_names(
     client: &Client,
     fence: &mut Writer,
     worker_id: &str,
+    is_doomed: bool,
     stop: &AtomicBool,
 ) -> Result {
     for round in (0..).take_while(|_| !stop.load(SeqCst)) {
@@ -187,20 +203,20 @@ async fn contend_for_names(
         fastrand::shuffle(&mut names);
         let guard = client.lock_all(names[..3].to_vec()).await?;
         let token = guard.token().try_into()?;
+        let entered = registered(1, is_doomed);
         for name in &names[..3] {
-            assert_eq!(
-                fence.enter(name, 1),
-                1,
-                "mutual exclusion violated on {name}"
-            );
+            let others = fence.enter(name, entered) - entered;
             let is_larger = fence.write(name, token - 1) && fence.write(name, token);
-            assert!(is_larger, "token {token} did not increase on {name}");
+            if !is_doomed || guard.is_held() {
+                assert_eq!(others, 0, "mutual exclusion violated on {name}");
+                assert!(is_larger, "token {token} did not increase on {name}");
+            }
         }
         sleep(MILLI.mul_f64(fastrand::f64())).await;
         for name in &names[..3] {
-            fence.enter(name, -1);
+            fence.enter(name, -entered);
         }
-        guard.unlock().await?;
+        assert!(guard.unlock().await.is_ok() || is_doomed, "lost the names");
         fence.write(&format!("names of {worker_id}"), round);
     }
     Ok(())
@@ -210,19 +226,26 @@ async fn contend_for_permits(
     client: &Client,
     fence: &mut Writer,
     worker_id: &str,
+    is_doomed: bool,
     stop: &AtomicBool,
 ) -> Result {
     for round in (0..).take_while(|_| !stop.load(SeqCst)) {
         let permits = fastrand::u32(1..=PERMITS);
         let guard = client.semaphore("permits", PERMITS).weight(permits).await?;
-        let in_use = fence.enter("permits", permits.into());
-        assert!(
-            in_use <= PERMITS.into(),
-            "{in_use} of {PERMITS} permits are in use"
-        );
+        let entered = registered(permits, is_doomed);
+        let in_use = fence.enter("permits", entered) - entered + i64::from(permits);
+        if !is_doomed || guard.is_held() {
+            assert!(
+                in_use <= PERMITS.into(),
+                "{in_use} of {PERMITS} permits are in use"
+            );
+        }
         sleep(MILLI.mul_f64(fastrand::f64())).await;
-        fence.enter("permits", -i64::from(permits));
-        guard.unlock().await?;
+        fence.enter("permits", -entered);
+        assert!(
+            guard.unlock().await.is_ok() || is_doomed,
+            "lost the permits"
+        );
         fence.write(&format!("permits of {worker_id}"), round);
     }
     Ok(())

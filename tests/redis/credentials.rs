@@ -94,8 +94,9 @@ async fn failing_provider_is_retried_and_then_bridged() -> Result {
 #[ignore = "needs Redis"]
 async fn errors_name_the_provider_rather_than_the_url() {
     let server = Server::start();
-    let connect = || Client::connect(server.url()).unavailable_after(2 * SECOND);
-    let failing = connect().credentials(|| async { Err("no token") }).await;
+    let connect = || Client::connect(server.url());
+    let failing = connect().credentials(|| async { Err("no token") });
+    let failing = failing.unavailable_after(2 * SECOND).await;
     assert!(
         matches!(&failing, Err(ConnectError::Unavailable(it)) if it.contains("provider failed: no token")),
         "{failing:?}"

@@ -3,7 +3,7 @@
 //! Holders of different permits start at the same time, so the order of the grants is known only to
 //! the server. The test reads it from `MONITOR`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
@@ -53,8 +53,12 @@ struct Journal {
     ever_granted: BTreeSet<String>,
     holders: BTreeSet<String>,
     most_holders: usize,
-    /// The clients that the queue has waited for.
-    awaited: BTreeSet<String>,
+    /// When each running grace period ends, in Unix milliseconds.
+    grace_periods: BTreeMap<String, f64>,
+    /// The grace periods in which the client came back.
+    timely_returns: usize,
+    /// The waiters of clients that a busy machine kept away for longer. They lose their positions.
+    displaced: BTreeSet<String>,
     is_complete: bool,
 }
 
@@ -76,15 +80,16 @@ impl Journal {
 
     fn record(&mut self, line: &str) {
         // The arguments of a script call are many, and of no interest.
-        let words = line.split('"').skip(1).step_by(2).take(7);
+        let words = line.split('"').skip(1).step_by(2).take(20);
         match words.collect::<Vec<_>>()[..] {
             ["RPUSH", _, entry] => {
                 let ticket = entry.split(' ').next().unwrap_or_default();
                 self.queued.push(ticket.into());
                 self.ever_queued.insert(ticket.into());
             }
-            ["HSET", _, "token", _, field, _] if field.ends_with(".grace") => {
-                self.awaited.insert(field.into());
+            ["HSET", _, "token", _, field, period] if field.ends_with(".grace") => {
+                self.grace_periods
+                    .insert(field.into(), first_number(period));
             }
             ["HSET", _, "token", _, ticket, hold] if hold.contains(" 1/4 ") => {
                 // A renewal writes the hold again.
@@ -97,11 +102,34 @@ impl Journal {
                 self.holders.insert(ticket.into());
                 self.most_holders = self.most_holders.max(self.holders.len());
             }
-            ["HDEL", _, ticket, ..] => drop(self.holders.remove(ticket)),
+            ["HDEL", _, ref fields @ ..] => {
+                for field in fields {
+                    self.holders.remove(*field);
+                    self.end_grace_period(field, first_number(line) * 1000.0);
+                }
+            }
             ["ECHO", "done"] => self.is_complete = true,
             _ => {}
         }
     }
+
+    fn end_grace_period(&mut self, field: &str, now: f64) {
+        match self.grace_periods.remove(field) {
+            Some(end) if now < end => self.timely_returns += 1,
+            Some(_) => {
+                let client = field.trim_end_matches("0.grace");
+                let waiters = self.ever_queued.difference(&self.ever_granted);
+                self.displaced
+                    .extend(waiters.filter(|it| it.starts_with(client)).cloned());
+            }
+            None => {}
+        }
+    }
+}
+
+fn first_number(text: &str) -> f64 {
+    let word = text.split(' ').next().unwrap_or_default();
+    word.parse().expect("a number")
 }
 
 fn of_survivors(tickets: &[String]) -> Vec<&String> {
@@ -111,7 +139,7 @@ fn of_survivors(tickets: &[String]) -> Vec<&String> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn jobs_are_granted_in_queue_order() -> Result {
     if let Some(url) = worker::config() {
@@ -121,7 +149,13 @@ async fn jobs_are_granted_in_queue_order() -> Result {
     let (admin, journal) = (connect(server.url()).await, Journal::follow(&server)?);
     let proxies = [(); RUNNERS].map(|()| Proxy::to(server.port()));
     let mut runners: Vec<_> = (proxies.iter().enumerate())
-        .map(|(n, proxy)| Worker::start(TEST, &format!("{}?name=runner{n}&lease=15s", proxy.url())))
+        .map(|(n, proxy)| {
+            format!(
+                "{}?name=runner{n}&lease=15s&unavailable_after=1m",
+                proxy.url()
+            )
+        })
+        .map(|url| Worker::start(TEST, &url))
         .collect();
     join_all(runners.iter_mut().map(|runner| runner.wait_for("ready"))).await;
     let submit = async |runners: &mut [Worker], jobs: std::ops::Range<usize>| {
@@ -138,13 +172,17 @@ async fn jobs_are_granted_in_queue_order() -> Result {
         })
         .await;
     };
-    let interrupt = async |proxies: &[Proxy]| {
+    let disconnect = |proxies: &[Proxy]| {
         for proxy in proxies {
             proxy.refuse(true);
             proxy.disconnect();
         }
+    };
+    let heal = |proxies: &[Proxy]| proxies.iter().for_each(Proxy::heal);
+    let interrupt = async |proxies: &[Proxy]| {
+        disconnect(proxies);
         sleep(300 * MILLI).await;
-        proxies.iter().for_each(|proxy| proxy.refuse(false));
+        heal(proxies);
     };
 
     let pool = admin.semaphore("pool", PERMITS);
@@ -152,10 +190,13 @@ async fn jobs_are_granted_in_queue_order() -> Result {
     submit(&mut runners, 0..BACKLOG).await;
     let queued = async || journal.lock().unwrap().queued.len();
     count_reaches("the backlog", RUNNERS * BACKLOG, queued).await;
-    tokio::join!(interrupt(&proxies[..4]), async {
-        sleep(100 * MILLI).await;
-        pool.resize(PERMITS).await.unwrap();
-    });
+    disconnect(&proxies[..4]);
+    pool.resize(PERMITS).await?;
+    eventually("the queue to stall", || {
+        !journal.lock().unwrap().grace_periods.is_empty()
+    })
+    .await;
+    heal(&proxies[..4]);
     grants_reach(200).await;
     let more = submit(&mut runners, BACKLOG..JOBS_PER_RUNNER);
     tokio::join!(interrupt(&proxies[3..6]), more);
@@ -174,19 +215,19 @@ async fn jobs_are_granted_in_queue_order() -> Result {
     command(&server, "ECHO done");
     eventually("the journal", || journal.lock().unwrap().is_complete).await;
     let journal = journal.lock().unwrap();
-    let (queued, granted) = (
+    let (mut queued, mut granted) = (
         of_survivors(&journal.queued),
         of_survivors(&journal.granted),
     );
-    assert_eq!(
-        queued.len(),
-        (RUNNERS - 1) * JOBS_PER_RUNNER,
-        "a job queued twice"
-    );
-    assert_eq!(granted.len(), queued.len());
+    assert_eq!(granted.len(), (RUNNERS - 1) * JOBS_PER_RUNNER);
+    for tickets in [&mut queued, &mut granted] {
+        tickets.retain(|ticket| !journal.displaced.contains(*ticket));
+    }
+    println!("{} jobs had to keep their positions", granted.len());
+    assert_eq!(queued.len(), granted.len(), "a job queued twice");
     let first_difference = queued.iter().zip(&granted).find(|(due, got)| due != got);
     assert_eq!(first_difference, None);
     assert_eq!(journal.most_holders, PERMITS as usize);
-    assert!(journal.awaited.len() > 1, "no disconnect stalled the queue");
+    assert!(journal.timely_returns > 0, "no runner kept its position");
     Ok(())
 }

@@ -44,7 +44,7 @@ impl ContendedLock {
     pub async fn new() -> Result<Self> {
         let server = Server::start_with(&["--lua-time-limit", "50"]);
         let proxies = [Proxy::to(server.port()), Proxy::to(server.port())];
-        let holder = Client::connect(proxies[0].url()).lease(6 * SECOND).await?;
+        let holder = Client::connect(proxies[0].url()).lease(9 * SECOND).await?;
         let guard = holder.lock("a").await?;
         let next = tokio::spawn(
             connect(proxies[1].url() + "?name=next")

@@ -3,6 +3,9 @@
 //! Every test starts its own servers, so tests can run in parallel. They need `redis-server`, and
 //! `openssl` with the `tls` feature, so run them with `-- --include-ignored`.
 //!
+//! A test that counts requests or connections, or relies on their order, runs on one thread. With
+//! several, a worker that the operating system deschedules counts as blocked, and fred reconnects.
+//!
 //! Start at [`harness::ContendedLock`] and [`connection_faults`]
 //! for the typical shape of a test. Backend-independent behaviour is in `tests/conformance`.
 

@@ -1,5 +1,6 @@
 //! The cost of `lock_all` and `lock_any` over many names.
 
+use futures_util::FutureExt;
 use lockwright::Lock;
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
@@ -17,7 +18,11 @@ fn names(count: usize) -> impl Iterator<Item = String> {
 #[ignore = "needs Redis"]
 async fn lock_any_finds_a_name_in_a_half_free_pool_with_few_requests() -> Result {
     let server = Server::start();
-    let _half = connect(server.url()).await.lock_all(names(250)).await?;
+    // Renewals would add to the count.
+    let _half = connect(server.url() + "?lease=1h")
+        .await
+        .lock_all(names(250))
+        .await?;
     let pool = connect(server.url()).await.lock_any(names(500));
     // An attempt reads the hash, and a release deletes from it.
     let before = server.command_calls(&["hgetall", "hdel"]);
@@ -56,13 +61,12 @@ async fn large_lock_all_stops_at_its_timeout() -> Result {
     let client = connect(proxy.url()).await;
     let _blocker = connect(server.url()).await.lock("03999").await?;
     proxy.delay(10 * MILLI);
-    assert!(
-        client
-            .lock_all(names(4000))
-            .try_lock_for(100 * MILLI)
-            .await?
-            .is_none()
-    );
+    // An acquire whose time has run out before it starts would try every name once.
+    tokio::time::pause();
+    let mut acquire = Box::pin(client.lock_all(names(4000)).try_lock_for(100 * MILLI));
+    assert!((&mut acquire).now_or_never().is_none());
+    tokio::time::resume();
+    assert!(acquire.await?.is_none());
     let visited = server.command_calls(&["hset"]);
     assert!((2..1000).contains(&visited), "{visited}");
     Ok(())

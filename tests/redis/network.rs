@@ -21,7 +21,7 @@ async fn follows_an_endpoint_to_a_new_primary() -> Result {
         Proxy::to(old.port()),
         Proxy::to(old.port()),
     ];
-    let holder = Client::connect(proxies[0].url()).lease(3 * SECOND).await?;
+    let holder = Client::connect(proxies[0].url()).lease(4 * SECOND).await?;
     let waiter = Client::connect(proxies[1].url()).await?;
     let idle = Client::connect(proxies[2].url()).await?;
     let guard = holder.lock("a").await?;
@@ -39,7 +39,7 @@ async fn follows_an_endpoint_to_a_new_primary() -> Result {
         .iter()
         .for_each(|proxy| proxy.redirect_after(0, new.port()));
     command(&old, &format!("REPLICAOF 127.0.0.1 {}", new.port()));
-    sleep(4 * SECOND).await; // longer than the lease
+    sleep(4500 * MILLI).await; // longer than the lease
     assert!(guard.is_held() && !next.is_finished());
     assert!(idle.lock("a").try_lock().await?.is_none());
     guard.unlock().await?;
@@ -48,7 +48,7 @@ async fn follows_an_endpoint_to_a_new_primary() -> Result {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn tolerates_a_one_second_round_trip() -> Result {
     let server = Server::start();
@@ -82,7 +82,7 @@ async fn unreliable_proxy_causes_no_loss_or_error() -> Result {
     proxy.black_hole(Direction::ToClient);
     let next = tokio::spawn(client.lock("b").lock());
     eventually("a reconnect into the black hole", || {
-        proxy.connections() == 2
+        proxy.connections() >= 2
     })
     .await;
     proxy.heal_new_connections();

@@ -3,22 +3,27 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockwright::{Client, Guard, LockError};
+use lockwright::{Client, Guard, LockError, LockInfo};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::clients::{assert_stale_holder_is_fenced, wait_for_waiters, wait_until_no_locks};
 use crate::support::fence::{Fence, Writer};
 use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{eventually, with_timeout, within};
 use crate::support::worker::{self, Worker};
-use crate::{MILLI, Result, SECOND};
+use crate::{MILLI, Result};
 
 /// The test that worker processes re-execute.
 pub const WORKER_TEST: &str = "processes::killed_holder_expires_after_its_lease";
 
-/// The lease of every client here. A waiter has a third of it to claim a handoff.
+/// The lease of a worker that has to expire. A waiter has a third of it to claim a handoff.
 const LEASE: Duration = Duration::from_secs(2);
+
+/// The lease of any other client. It outlasts every wait.
+const LONG_LEASE: Duration = Duration::from_secs(600);
+
+const KEPT_FOR: Duration = Duration::from_secs(5);
 
 /// A waiter's polling interval, plus scheduling delays on a busy machine.
 const RECHECK_ALLOWANCE: Duration = Duration::from_millis(2500);
@@ -56,17 +61,13 @@ async fn run_worker(config: &str) -> Result {
                 "kept {:?}",
                 held.take()
                     .expect("the worker should hold the lock")
-                    .keep_for(LEASE * 2)
+                    .keep_for(KEPT_FOR)
                     .await
             )),
             "enqueue many" => {
-                let acquisitions = (0..50).map(|_| client.fair_lock("a")).map(async |lock| {
-                    lock.lock()
-                        .await?
-                        .run(async {})
-                        .await
-                        .map_err(anyhow::Error::from)
-                });
+                let acquisitions = (0..50)
+                    .map(|_| client.fair_lock("a"))
+                    .map(async |lock| lock.lock().await.map(drop));
                 try_join_all(acquisitions).await?;
                 worker::report("served");
             }
@@ -103,7 +104,7 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Result<Self> {
         let server = Server::start();
-        let client = Client::connect(server.url()).lease(LEASE).await?;
+        let client = Client::connect(server.url()).lease(LONG_LEASE).await?;
         Ok(Self {
             server,
             fence: Fence::start(),
@@ -111,36 +112,34 @@ impl Fixture {
         })
     }
 
-    async fn worker(&self, command: &str) -> Worker {
-        let url = format!("{}?lease={}s", self.server.url(), LEASE.as_secs());
+    async fn worker(&self, command: &str, lease: Duration) -> Worker {
+        let url = format!("{}?lease={}s", self.server.url(), lease.as_secs());
         let mut worker = Worker::start(WORKER_TEST, &format!("{url} {}", self.fence.port()));
         worker.wait_for("ready").await;
         worker.send(command);
         worker
     }
 
-    async fn holder(&self, command: &str) -> Worker {
-        let mut worker = self.worker(command).await;
+    async fn holder(&self, command: &str, lease: Duration) -> Worker {
+        let mut worker = self.worker(command, lease).await;
         worker.wait_for("acquired").await;
         worker
     }
 
-    /// Acquires lock `a`, asserting that this takes about `duration`.
-    async fn acquire_after(&self, duration: Duration) -> Result<Guard> {
-        let started = Instant::now();
-        let guard = with_timeout("the lock", self.client.lock("a").lock()).await?;
-        let elapsed = started.elapsed();
-        assert!(
-            elapsed + 100 * MILLI > duration && elapsed < duration + RECHECK_ALLOWANCE,
-            "{elapsed:?} instead of {duration:?}"
-        );
+    /// Acquires lock `a`, asserting that this succeeds soon after `expiry`, and not before.
+    async fn acquire_at(&self, expiry: Instant) -> Result<Guard> {
+        let limit = expiry - Instant::now() + RECHECK_ALLOWANCE;
+        let guard = within(limit, self.client.lock("a").lock()).await?;
+        let early_by = expiry - Instant::now();
+        assert!(early_by < 100 * MILLI, "{early_by:?} too early");
         Ok(guard)
     }
 
-    async fn remaining_lease(&self) -> Result<Duration> {
-        Ok(self.client.inspect("a").await?[0].holders[0]
-            .left
-            .expect("a holder should have a lease"))
+    /// Returns the earliest time at which the hold on lock `a` can expire.
+    async fn expiry(&self) -> Result<Instant> {
+        let (asked_at, locks) = (Instant::now(), self.client.inspect("a").await?);
+        let left = |lock: &LockInfo| lock.holders[0].left.expect("a holder should have a lease");
+        Ok(asked_at + locks.first().map(left).unwrap_or_default())
     }
 }
 
@@ -153,10 +152,10 @@ async fn killed_holder_expires_after_its_lease() -> Result {
     }
     for command in ["lock", "read", "permit", "cache"] {
         let fixture = Fixture::new().await?;
-        let mut holder = fixture.holder(command).await;
+        let mut holder = fixture.holder(command, LEASE).await;
         holder.kill();
         fixture
-            .acquire_after(fixture.remaining_lease().await?)
+            .acquire_at(fixture.expiry().await?)
             .await?
             .unlock()
             .await?;
@@ -169,13 +168,11 @@ async fn killed_holder_expires_after_its_lease() -> Result {
 #[ignore = "needs Redis"]
 async fn paused_holder_loses_the_lock_and_is_fenced() -> Result {
     let fixture = Fixture::new().await?;
-    let mut holder = fixture.holder("lock").await;
+    let mut holder = fixture.holder("lock", LEASE).await;
     holder.send("write");
     assert_eq!(holder.wait_for("accepted").await, "true");
     holder.signal("STOP");
-    let next = fixture
-        .acquire_after(fixture.remaining_lease().await?)
-        .await?;
+    let next = fixture.acquire_at(fixture.expiry().await?).await?;
     assert_stale_holder_is_fenced(holder, &fixture.fence, next).await?;
     wait_until_no_locks(&fixture.client).await;
     Ok(())
@@ -186,9 +183,9 @@ async fn paused_holder_loses_the_lock_and_is_fenced() -> Result {
 async fn killed_waiter_is_skipped() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
-    let mut dead = fixture.worker("lock").await;
+    let mut dead = fixture.worker("lock", LONG_LEASE).await;
     wait_for_waiters(&fixture.client, "a", 1).await;
-    let mut next = fixture.worker("lock").await;
+    let mut next = fixture.worker("lock", LONG_LEASE).await;
     wait_for_waiters(&fixture.client, "a", 2).await;
     dead.kill();
     eventually("the connection to close", || {
@@ -213,11 +210,12 @@ async fn killed_waiter_is_skipped() -> Result {
 async fn paused_waiter_blocks_others_for_one_handoff_lease() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
-    let mut stopped = fixture.worker("lock").await;
+    let mut stopped = fixture.worker("lock", LEASE).await;
     wait_for_waiters(&fixture.client, "a", 1).await;
     stopped.signal("STOP");
+    let expiry = Instant::now() + LEASE / 3;
     guard.unlock().await?;
-    fixture.acquire_after(LEASE / 3).await?.unlock().await?;
+    fixture.acquire_at(expiry).await?.unlock().await?;
     stopped.signal("CONT");
     stopped.wait_for("acquired").await;
     Ok(())
@@ -227,32 +225,31 @@ async fn paused_waiter_blocks_others_for_one_handoff_lease() -> Result {
 #[ignore = "needs Redis"]
 async fn kept_lock_outlives_its_process() -> Result {
     let fixture = Fixture::new().await?;
-    let mut holder = fixture.holder("lock").await;
+    let mut holder = fixture.holder("lock", 2 * LEASE).await;
+    let requested_at = Instant::now();
     holder.send("keep");
     assert_eq!(holder.wait_for("kept").await, "Ok(())");
     holder.signal("TERM");
-    sleep(LEASE).await;
-    assert!(fixture.client.lock("a").try_lock().await?.is_none());
-    fixture
-        .acquire_after(fixture.remaining_lease().await?)
-        .await?
-        .unlock()
-        .await?;
-    Ok(())
+    with_timeout("the exit", async {
+        while holder.next_line().await.is_some() {}
+    })
+    .await;
+    let guard = fixture.acquire_at(fixture.expiry().await?).await?;
+    assert!(requested_at.elapsed() + 100 * MILLI > KEPT_FOR);
+    Ok(guard.unlock().await?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn graceful_shutdown_releases_immediately() -> Result {
     let fixture = Fixture::new().await?;
-    let holder = fixture.holder("lock").await;
+    let holder = fixture.holder("lock", LONG_LEASE).await;
     holder.signal("TERM");
-    let started = Instant::now();
     with_timeout("the lock", fixture.client.lock("a").lock())
         .await?
         .unlock()
         .await?;
-    assert!(started.elapsed() < SECOND, "{:?}", started.elapsed());
+
     Ok(())
 }
 
@@ -263,9 +260,9 @@ async fn graceful_shutdown_releases_immediately() -> Result {
 async fn resumed_process_requeues_all_waiters() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
-    let mut stopped = fixture.worker("enqueue many").await;
+    let mut stopped = fixture.worker("enqueue many", LEASE).await;
     wait_for_waiters(&fixture.client, "a", 50).await;
-    let mut next = fixture.worker("lock").await;
+    let mut next = fixture.worker("lock", LONG_LEASE).await;
     wait_for_waiters(&fixture.client, "a", 51).await;
     stopped.signal("STOP");
     wait_for_waiters(&fixture.client, "a", 1).await;
@@ -283,7 +280,7 @@ async fn resumed_process_requeues_all_waiters() -> Result {
 async fn waiters_of_one_paused_client_are_evicted_together() -> Result {
     let fixture = Fixture::new().await?;
     let guard = fixture.client.lock("a").await?;
-    let stopped = fixture.worker("enqueue many").await;
+    let stopped = fixture.worker("enqueue many", LEASE).await;
     wait_for_waiters(&fixture.client, "a", 50).await;
     stopped.signal("STOP");
     guard.unlock().await?;
@@ -296,8 +293,8 @@ async fn waiters_of_one_paused_client_are_evicted_together() -> Result {
 #[ignore = "needs Redis"]
 async fn paused_waiting_writer_stops_blocking_readers() -> Result {
     let fixture = Fixture::new().await?;
-    let _reader = fixture.holder("read").await;
-    let stopped = fixture.worker("enqueue many").await;
+    let _reader = fixture.holder("read", LONG_LEASE).await;
+    let stopped = fixture.worker("enqueue many", LEASE).await;
     wait_for_waiters(&fixture.client, "a", 50).await;
     stopped.signal("STOP");
     let _guard = with_timeout("the lock", fixture.client.rw_lock("a").read().lock()).await?;

@@ -4,13 +4,12 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Client, LockError};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
+use crate::clients::{connect_patiently, wait_for_waiters, wait_until_no_locks};
 use crate::harness::FAILOVER_MARGIN;
 use crate::support::proxy::Proxy;
 use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{eventually, with_timeout, within};
 use crate::{Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,25 +17,22 @@ use crate::{Result, SECOND};
 async fn acknowledged_lock_survives_the_primary() -> Result {
     let mut primary = start_primary();
     let proxy = Proxy::to(primary.port());
-    let client = Client::connect(proxy.url())
-        .replicas(1)
-        .unavailable_after(SECOND)
-        .await?;
+    let client = connect_patiently(
+        Client::connect(proxy.url())
+            .replicas(1)
+            .unavailable_after(SECOND),
+    )
+    .await;
 
     // Without a replica, concurrent acquires must time out together rather than in sequence.
-    let started = Instant::now();
-    let refused = join_all((0..100).map(|name| client.lock(name.to_string()).lock())).await;
-    for refusal in refused {
+    let attempts = join_all((0..100).map(|name| client.lock(name.to_string()).lock()));
+    for refusal in within(3 * SECOND + FAILOVER_MARGIN, attempts).await {
         assert!(
             matches!(&refusal, Err(LockError::Unavailable(message)) if message.contains("replicas")),
             "{refusal:?}"
         );
     }
-    assert!(
-        started.elapsed() < 3 * SECOND + FAILOVER_MARGIN,
-        "{:?}",
-        started.elapsed()
-    );
+
     wait_until_no_locks(&client).await;
 
     let replica = start_replica(&primary);
@@ -88,6 +84,6 @@ async fn acknowledged_lock_survives_the_primary() -> Result {
     let short = Client::connect(&url).lease(SECOND).await?;
     let guard = with_timeout("the lock", short.lock("a").lock()).await?;
     drop(next);
-    timeout(SECOND + FAILOVER_MARGIN, guard.lost()).await?;
+    within(SECOND + FAILOVER_MARGIN, guard.lost()).await;
     Ok(())
 }

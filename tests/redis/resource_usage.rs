@@ -33,7 +33,7 @@ async fn idle_lock_key_expires() -> Result {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
     let server = Server::start();

@@ -109,11 +109,11 @@ async fn locks_survive_failover() -> Result {
                     .items()
                     .is_empty()
             };
-            timeout(
+            within(
                 5 * SECOND,
                 eventually("all connections to close", has_no_subscribers),
             )
-            .await?;
+            .await;
         }
         within(2 * SECOND + FAILOVER_MARGIN, async {
             unreplicated.lost().await;

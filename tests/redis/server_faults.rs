@@ -79,15 +79,15 @@ async fn queue_time_does_not_count_as_unavailability() -> Result {
     let (holder, waiter) = (connect(server.url()).await, Client::connect(server.url()));
     let (guard, waiter) = (
         holder.lock("a").await?,
-        waiter.unavailable_after(4 * SECOND).await?,
+        waiter.unavailable_after(6 * SECOND).await?,
     );
     let acquire_and_release = async |lock: Lock| anyhow::Ok(lock.lock().await?.unlock().await?);
     let waiters = try_join_all((0..3).map(|_| acquire_and_release(waiter.fair_lock("a"))));
     let outage = async {
         wait_for_waiters(&holder, "a", 3).await;
-        sleep(4 * SECOND).await;
+        sleep(6 * SECOND).await;
         server.signal("STOP");
-        sleep(3 * SECOND).await;
+        sleep(2500 * MILLI).await;
         server.signal("CONT");
         anyhow::Ok(guard.unlock().await?)
     };
@@ -100,7 +100,7 @@ async fn queue_time_does_not_count_as_unavailability() -> Result {
 async fn out_of_memory_refuses_only_new_locks() -> Result {
     let contended = ContendedLock::new().await?;
     let short = Client::connect(contended.server.url())
-        .lease(3 * SECOND)
+        .lease(4 * SECOND)
         .await?;
     let (owner, shared) = (Owner::new(), contended.holder.rw_lock("c").read().await?);
     let guards = [
@@ -118,7 +118,7 @@ async fn out_of_memory_refuses_only_new_locks() -> Result {
         matches!(&full, Err(LockError::Refused(message)) if message.contains("OOM")),
         "{full:?}"
     );
-    sleep(4 * SECOND).await;
+    sleep(4500 * MILLI).await;
     assert!(guards.iter().all(|guard| guard.is_held()));
     for guard in guards {
         guard.unlock().await?;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
 
 use super::harness::{TestClient, permanent_error, request, retry};
 use crate::protocol::Operation::Renew;
@@ -11,7 +10,7 @@ use crate::protocol::{BackendError, Reply, Result};
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::resp;
 use crate::support::server::{Server, free_port};
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{eventually, with_timeout, within};
 
 #[track_caller]
 fn assert_transient(result: Result<Reply>, expected: &str) {
@@ -88,14 +87,12 @@ async fn paused_busy_or_demoted_server_causes_transient_errors() {
     let held = request("x", "a:1");
     let token = client.acquire(&held).await;
 
-    let paused_at = Instant::now();
     server.signal("STOP");
     let timed_out = format!("127.0.0.1:{}: request timed out", server.port());
     assert_eq!(
-        client.call(Renew, &held).await,
+        within(Duration::from_secs(2), client.call(Renew, &held)).await,
         Err(BackendError::Transient(timed_out))
     );
-    assert!(paused_at.elapsed() < Duration::from_secs(2));
     server.signal("CONT");
     assert_eq!(client.acquire(&held).await, token);
 
