@@ -9,11 +9,11 @@ use lockwright::{Client, block_on};
 mod support;
 
 fn import_everything() {
-    thread::sleep(Duration::from_secs(2)); // longer than the lease
+    thread::sleep(Duration::from_secs(5)); // longer than the lease
 }
 
 fn main() -> Result<()> {
-    let client = block_on(Client::connect(support::url()).lease(Duration::from_secs(1)))?;
+    let client = block_on(Client::connect(support::url()).lease(Duration::from_secs(4)))?;
     let guard = block_on(client.lock("import"))?;
     import_everything();
     block_on(guard.unlock())?; // fails if the lock was lost

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::Result;
 use crate::support::fence::{Fence, Writer};
 use crate::support::service::Service;
-use crate::support::time::with_timeout;
+use crate::support::time::within;
 use crate::support::worker::{self, Worker};
 
 pub const LEASE: Duration = Duration::from_secs(3);
@@ -46,12 +46,9 @@ impl Fixture {
     /// Acquires lock `a` from a failed holder, asserting that this takes about one lease.
     pub async fn acquire_after_lease_expiry(&self) -> Result<Guard> {
         let started = Instant::now();
-        let guard = with_timeout("the lock", self.client.lock("a").lock()).await?;
+        let guard = within(LEASE + RECHECK_ALLOWANCE, self.client.lock("a").lock()).await?;
         let elapsed = started.elapsed();
-        assert!(
-            elapsed > LEASE / 3 && elapsed < LEASE + RECHECK_ALLOWANCE,
-            "{elapsed:?}"
-        );
+        assert!(elapsed > LEASE / 3, "{elapsed:?}");
         Ok(guard)
     }
 }

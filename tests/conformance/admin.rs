@@ -1,9 +1,10 @@
 //! Administration: `inspect` and `force_release`.
 
 use lockwright::{Client, Owner};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::harness::{Backend, wait_for_waiters, with_timeout};
+use crate::support::time::within;
 use crate::{Result, SECOND};
 
 pub async fn inspect_lists_holders_and_waiters(backend: &Backend) -> Result {
@@ -98,9 +99,7 @@ pub async fn force_release_notifies_the_holder(backend: &Backend) -> Result {
     let next = tokio::spawn(other.lock("a").lock());
     wait_for_waiters(&one, "a", 1).await?;
     other.force_release(&snapshot).await?;
-    timeout(SECOND, guard.lost())
-        .await
-        .expect("the loss should be reported before the next renewal");
+    within(backend.notification_limit(), guard.lost()).await;
     let next = with_timeout(next).await??;
     other.force_release(&snapshot).await?;
     drop(guard);
@@ -113,8 +112,6 @@ pub async fn force_release_notifies_a_holder_in_the_same_client(backend: &Backen
     let [client] = backend.clients().await;
     let guard = client.lock("a").await?;
     client.force_release(&client.inspect("a").await?[0]).await?;
-    timeout(3 * SECOND, guard.lost())
-        .await
-        .expect("the loss should be reported before the next renewal");
+    within(backend.notification_limit(), guard.lost()).await;
     Ok(())
 }

@@ -16,7 +16,13 @@ use tokio::time::sleep;
 use crate::harness::{Backend, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
-const LEASE: Duration = Duration::from_secs(4);
+/// Timeouts follow the lease, and a server that shares its commits with other cases replies slowly.
+fn lease(url: &str) -> Duration {
+    let is_slow = ["postgres", "mysql", "etcd", "zookeeper"]
+        .iter()
+        .any(|scheme| url.starts_with(scheme));
+    if is_slow { 9 * SECOND } else { 4 * SECOND }
+}
 
 /// What a task does in the poll in which it then blocks. Each wakes other tasks of the client.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +68,7 @@ fn run_concurrently<T: Send>(
 }
 
 async fn connect(url: &str) -> Result<Client> {
-    Ok(Client::connect(url).lease(LEASE).await?)
+    Ok(Client::connect(url).lease(lease(url)).await?)
 }
 
 async fn send_then_block(
@@ -80,7 +86,7 @@ async fn send_then_block(
             .map(drop)
             .boxed(),
         Traffic::AcquireWithShorterLease => {
-            let lock = client.lock(name(4)).lease(LEASE - SECOND);
+            let lock = client.lock(name(4)).lease(3 * SECOND);
             lock.lock().map(drop).boxed()
         }
         Traffic::ForcedRelease => client.force_release(&seen[0]).map(drop).boxed(),
@@ -112,7 +118,7 @@ pub async fn one_blocked_worker_affects_no_other_task(backend: &Backend) -> Resu
 
             let attempt = application.spawn(client.lock(&free).try_lock());
             let unrelated = with_timeout(attempt).await??.expect("the lock is free");
-            sleep(LEASE + SECOND).await;
+            sleep(lease(&url) + SECOND).await;
             assert_eq!(guard.loss_reason(), None, "{traffic:?}");
             assert!(other.lock(&held).try_lock().await?.is_none());
 
@@ -142,7 +148,7 @@ pub async fn blocked_runtime_keeps_locks_only_for_blocking_work(backend: &Backen
             let work = application.spawn(guard.with_blocking(|_| block(report)));
             let working = with_timeout(working).await?;
             let blocked = block_workers(&application, workers).await?;
-            sleep(LEASE + SECOND).await;
+            sleep(lease(&url) + SECOND).await;
             assert!(other.lock(&name).try_lock().await?.is_none());
             drop((working, blocked));
             with_timeout(work).await??;

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{
-    Backend, exclusive_lock, random_duration, wait_for_waiters, wait_until_no_locks, with_timeout,
-    with_timeout_after,
+    Backend, exclusive_lock, random_duration, spawn_polled, wait_for_waiters, wait_until_no_locks,
+    with_timeout, with_timeout_after,
 };
 use crate::{MILLI, Result, SECOND};
 
@@ -84,9 +85,9 @@ pub async fn next_local_waiter_inherits_queue_position(backend: &Backend) -> Res
             }
         };
         let guard = exclusive_lock(&holder, "a", read).await?;
-        let times_out = tokio::spawn(lock(&client).try_lock_for(SECOND));
+        let times_out = spawn_polled(lock(&client).try_lock_for(SECOND));
+        let next = spawn_polled(lock(&client).lock());
         wait_for_waiters(&holder, "a", 1).await?;
-        let next = tokio::spawn(lock(&client).lock());
         let queued = exclusive_lock(&competitor, "a", read).lock();
         let queued = tokio::spawn(async { anyhow::Ok(queued.await?.unlock().await?) });
         wait_for_waiters(&holder, "a", 2).await?;
@@ -149,13 +150,17 @@ pub async fn unpolled_acquire_does_not_block_others(backend: &Backend) -> Result
 pub async fn cancelled_run_releases_the_lock(backend: &Backend) -> Result {
     let client = backend.client().await;
     let stuck = client.lock("a").await?.run(std::future::pending::<()>());
-    // Not at 10 ms, when Redlock renews a new hold. A renewal that races with the release can
-    // restore the hold for a moment.
     assert!(timeout(500 * MILLI, stuck).await.is_err());
+    // On Redlock, a renewal that races with the release can restore the hold for a moment.
+    let wait = if backend.is_redlock() {
+        3 * SECOND
+    } else {
+        Duration::ZERO
+    };
     assert_eq!(
         client
             .lock("a")
-            .try_lock()
+            .try_lock_for(wait)
             .await?
             .expect("the lock should be free")
             .run(async { 7 })

@@ -110,6 +110,19 @@ impl Backend {
         }
     }
 
+    pub fn is_redlock(&self) -> bool {
+        self.url().starts_with("redlock")
+    }
+
+    /// Half the time until the first renewal, which would reveal a loss without any message.
+    pub fn notification_limit(&self) -> Duration {
+        if self.is_redlock() {
+            SECOND
+        } else {
+            5 * SECOND
+        }
+    }
+
     pub fn is_redisson(&self) -> bool {
         self.url().starts_with("redisson")
     }
@@ -155,7 +168,14 @@ pub async fn wait_for_waiters(client: &Client, name: &str, count: usize) -> Resu
 
 /// Starts acquiring a held lock, then moves the pending acquire to a new task.
 pub fn spawn_waiter(lock: Lock) -> JoinHandle<std::result::Result<Guard, LockError>> {
-    let mut waiter = Box::pin(lock.lock());
+    spawn_polled(lock.lock())
+}
+
+/// Like [`spawn_waiter`], for any way of acquiring.
+pub fn spawn_polled<T: Send + 'static>(
+    acquire: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    let mut waiter = Box::pin(acquire);
     assert!(
         (&mut waiter).now_or_never().is_none(),
         "the lock should be held"

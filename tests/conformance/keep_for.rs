@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockwright::{Client, LockError, Owner};
-use tokio::time::{Instant, sleep};
+use lockwright::{LockError, Owner};
+use tokio::time::Instant;
 
 use crate::harness::{Backend, spawn_waiter, wait_for_waiters, wait_until_no_locks, with_timeout};
 use crate::{HOUR, MILLI, Result, SECOND};
@@ -67,33 +67,38 @@ pub async fn kept_lock_is_held_until_it_expires(backend: &Backend) -> Result {
     );
 
     // A hold that may have been kept must not be handed to a local waiter.
-    let client = Client::connect(backend.url()).lease(SECOND).await?;
-    let next = loop {
+    let client = backend.client().await;
+    let (name, cancelled, next) = loop {
         let name = fastrand::u64(..).to_string();
         let (guard, queued) = (client.lock(&name).await?, spawn_waiter(client.lock(&name)));
+        let ticket = client.inspect(&name).await?[0].holders[0].ticket.clone();
         if guard.keep_for(HOUR).now_or_never().is_none() {
-            break with_timeout(queued).await??;
+            break (name, ticket, with_timeout(queued).await??);
         }
         queued.abort(); // the request completed before it could be cancelled, so retry
     };
-    sleep(SECOND).await;
-    assert!(next.is_held(), "the waiter should have its own hold");
-    Ok(())
+    let holders = client.inspect(&name).await?.remove(0).holders;
+    assert!(
+        matches!(&holders[..], [own] if own.ticket != cancelled && own.left < Some(HOUR / 2)),
+        "the waiter should have its own hold: {holders:?}"
+    );
+    Ok(next.unlock().await?)
 }
 
 pub async fn keeping_a_read_does_not_affect_other_readers(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
     let read = one.rw_lock("a").read();
     let (kept, other_reader) = (read.lock().await?, read.lock().await?);
+    let started = Instant::now();
     kept.keep_for(SECOND).await?;
     assert!(other_reader.is_held());
     other_reader.unlock().await?;
+    let writer = with_timeout(other.lock("a").lock()).await?;
     assert!(
-        other.lock("a").try_lock().await?.is_none(),
+        started.elapsed() > 900 * MILLI,
         "the kept read should still block writers"
     );
-    with_timeout(other.lock("a").lock()).await?.unlock().await?;
-    Ok(())
+    Ok(writer.unlock().await?)
 }
 
 pub async fn read_can_be_kept_while_a_writer_waits(backend: &Backend) -> Result {
@@ -102,13 +107,14 @@ pub async fn read_can_be_kept_while_a_writer_waits(backend: &Backend) -> Result 
     let (kept, other_reader) = (read.lock().await?, read.lock().await?);
     let writer = tokio::spawn(other.rw_lock("a").write().lock());
     wait_for_waiters(&one, "a", 1).await?;
+    let started = Instant::now();
     kept.keep_for(SECOND).await?;
     assert!(other_reader.is_held());
     other_reader.unlock().await?;
+    let writer = with_timeout(writer).await??;
     assert!(
-        !writer.is_finished(),
+        started.elapsed() > 900 * MILLI,
         "the kept read should still block writers"
     );
-    with_timeout(writer).await??.unlock().await?;
-    Ok(())
+    Ok(writer.unlock().await?)
 }

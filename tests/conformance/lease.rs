@@ -13,7 +13,7 @@ pub async fn watchdog_renews_leases(backend: &Backend) -> Result {
     let (lease, duration) = if matches!(backend, Backend::Memory(_)) {
         (30 * SECOND, 24 * HOUR)
     } else {
-        (3 * SECOND, 7 * SECOND)
+        (5 * SECOND, 7 * SECOND)
     };
     let (one, other) = (
         Client::connect(backend.url()).lease(lease).await?,

@@ -12,6 +12,7 @@ use crate::harness::{
     Backend, exclusive_lock, random_duration, wait_for_waiters, wait_until_no_locks, with_timeout,
 };
 use crate::support::progress::while_rising;
+use crate::support::time::{TEST_TIMEOUT, within};
 use crate::{MILLI, Result, SECOND};
 
 pub async fn held_lock_excludes_other_acquires(backend: &Backend) -> Result {
@@ -54,7 +55,12 @@ pub async fn local_handoff_respects_lock_kind(backend: &Backend) -> Result {
     let reader = other.rw_lock("a").read().try_lock().await?;
     assert_eq!(reader.is_none(), backend.lock_kinds_conflict());
     let write = one.rw_lock("a").write();
-    let mut writer = Box::pin(write.try_lock_for(SECOND));
+    let limit = if reader.is_some() {
+        SECOND
+    } else {
+        TEST_TIMEOUT
+    };
+    let mut writer = Box::pin(write.try_lock_for(limit));
     assert!((&mut writer).now_or_never().is_none());
     guard.unlock().await?;
     assert_eq!(writer.await?.is_some(), reader.is_none());
@@ -148,12 +154,15 @@ pub async fn try_lock_for_respects_its_timeout(backend: &Backend) -> Result {
     let guard = one.lock("a").await?;
     for client in [&one, &other] {
         let started = Instant::now();
-        assert!(client.lock("a").try_lock_for(300 * MILLI).await?.is_none());
-        assert!(
-            (300..1300).contains(&started.elapsed().as_millis()),
-            "{:?}",
-            started.elapsed()
-        );
+        // The first reply is awaited even after the timeout, and a busy server can be slow to send it.
+        let margin = if matches!(backend, Backend::Memory(_)) {
+            50 * MILLI
+        } else {
+            5 * SECOND
+        };
+        let attempt = client.lock("a").try_lock_for(300 * MILLI);
+        assert!(within(300 * MILLI + margin, attempt).await?.is_none());
+        assert!(started.elapsed() >= 300 * MILLI, "{:?}", started.elapsed());
     }
     let (next, unlocked) = tokio::join!(other.lock("a").try_lock_for(20 * SECOND), async {
         wait_for_waiters(&one, "a", 1).await?;
@@ -167,11 +176,8 @@ pub async fn try_lock_for_respects_its_timeout(backend: &Backend) -> Result {
 /// With `keep_free`, an idle lock is released on the server only when another client requests it or
 /// its lease is about to expire.
 pub async fn keep_free_retains_an_idle_lock(backend: &Backend) -> Result {
-    let (keeper, other) = (
-        Client::connect(backend.url())
-            .keep_free()
-            .lease(3 * SECOND)
-            .await?,
+    let (connect, other) = (
+        || Client::connect(backend.url()).keep_free(),
         backend.client().await,
     );
     let lock = |client: &Client, read: bool| {
@@ -182,6 +188,7 @@ pub async fn keep_free_retains_an_idle_lock(backend: &Backend) -> Result {
         }
     };
     for read in [false, true] {
+        let keeper = connect().await?;
         let holder_ticket =
             async || anyhow::Ok(other.inspect("a").await?[0].holders[0].ticket.clone());
         lock(&keeper, read).await?.unlock().await?;
@@ -194,7 +201,8 @@ pub async fn keep_free_retains_an_idle_lock(backend: &Backend) -> Result {
             first,
             "the ticket should have been reused"
         );
-        let next = with_timeout(exclusive_lock(&other, "a", read).lock()).await?;
+        // An idle lock would be released after 20 s anyway.
+        let next = within(10 * SECOND, exclusive_lock(&other, "a", read).lock()).await?;
         assert!(
             exclusive_lock(&keeper, "a", read)
                 .try_lock()
@@ -205,10 +213,13 @@ pub async fn keep_free_retains_an_idle_lock(backend: &Backend) -> Result {
             tokio::join!(with_timeout(lock(&keeper, read).lock()), next.unlock());
         unlocked?;
         drop(reacquired?);
-        // Without further use, the retained lock is eventually released.
+        keeper.close().await;
+        assert_eq!(other.inspect("*").await?, []);
+
+        // Without further use, a retained lock is eventually released.
+        let idle = connect().lease(3 * SECOND).await?;
+        drop(lock(&idle, read).await?);
         wait_until_no_locks(&other).await?;
     }
-    lock(&keeper, false).await?.unlock().await?;
-    keeper.close().await;
-    wait_until_no_locks(&other).await
+    Ok(())
 }

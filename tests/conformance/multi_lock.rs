@@ -87,7 +87,10 @@ pub async fn lock_all_detects_a_name_lost_while_waiting(backend: &Backend) -> Re
     let guard = other.lock("b").await?;
     let mut both = tokio::spawn(one.lock_all(["a", "b"]).lock());
     wait_for_waiters(&other, "b", 1).await?;
-    other.force_release(&other.inspect("a").await?[0]).await?;
+    // On a slow machine, the acquire may have backed off and released the name by itself.
+    for lock in other.inspect("a").await? {
+        other.force_release(&lock).await?;
+    }
     let competing_guard = with_timeout(other.lock("a").lock()).await?;
     guard.unlock().await?;
     tokio::select! {

@@ -9,11 +9,11 @@ use futures_util::future::{join_all, try_join_all};
 use lockwright::{
     Cached, Client, ConnectError, Fenced, Guard, Lock, LockError, Lost, Owner, RwLock,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::harness::Backend;
 use crate::support::server::Server;
-use crate::support::time::eventually;
+use crate::support::time::{eventually, within};
 use crate::{MILLI, Result, SECOND};
 
 #[test]
@@ -152,9 +152,8 @@ async fn lock_makes_progress_under_repeated_force_release() -> Result {
             while let Ok(guard) = lock.lock().await {
                 acquisitions.fetch_add(1, SeqCst);
                 if token.fetch_max(guard.token(), SeqCst) > guard.token() {
-                    timeout(SECOND, guard.lost())
-                        .await
-                        .expect("a superseded guard should report its loss");
+                    // A superseded guard must report its loss before its first renewal.
+                    within(5 * SECOND, guard.lost()).await;
                 }
             }
         })

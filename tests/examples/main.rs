@@ -243,11 +243,9 @@ fn shelves_sells_from_all_shards(backend: Backend) {
 
 on_both_backends!(latch_waits_for_all_parts);
 fn latch_waits_for_all_parts(backend: Backend) {
-    assert_prints(
-        backend,
-        "latch",
-        &["part 1 is done", "part 5 is done", "the import is complete"],
-    );
+    let text = output(backend, "latch", &[]);
+    assert_eq!(text.matches(" is done\n").count(), 5, "{text}");
+    assert!(text.ends_with("the import is complete\n"), "{text}");
 }
 
 on_both_backends!(barrier_synchronizes_rounds);

@@ -1,7 +1,7 @@
 //! Tracing spans and log events.
 
 use lockwright::{Client, LockError, Owner};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::logs;
 use crate::support::server::Server;
@@ -43,7 +43,7 @@ async fn wait_and_hold_spans_are_children_of_the_caller() -> Result {
 async fn normal_operation_logs_only_at_debug_level() -> Result {
     let server = Server::start_with(&["--requirepass", "sesame"]);
     let _collecting = logs::collect();
-    let url = format!("redis://:sesame@127.0.0.1:{}?lease=1s", server.port());
+    let url = format!("redis://:sesame@127.0.0.1:{}?lease=6s", server.port());
     let (one, other) = (Client::connect(&url).await?, Client::connect(&url).await?);
     let cached = one.rw_lock("b").cached();
     let guard = Owner::from("an owner that says sesame")
@@ -51,7 +51,9 @@ async fn normal_operation_logs_only_at_debug_level() -> Result {
         .await?;
     assert!(other.lock("a").try_lock_for(100 * MILLI).await?.is_none());
     assert!(timeout(100 * MILLI, other.lock("a").lock()).await.is_err());
-    sleep(SECOND).await; // long enough for a renewal
+    let expiry = || Instant::now() + guard.remaining();
+    let before = expiry();
+    eventually("a renewal", || expiry() > before + SECOND).await;
     guard.unlock().await?;
     other.lock("a").await?.keep_for(MILLI).await?;
     cached.get(async { Ok::<_, LockError>(7) }).await?;
@@ -76,7 +78,7 @@ async fn normal_operation_logs_only_at_debug_level() -> Result {
 async fn lost_lock_is_logged_once_with_name_token_and_reason() -> Result {
     let server = Server::start();
     let _collecting = logs::collect();
-    let client = Client::connect(server.url()).lease(SECOND).await?;
+    let client = Client::connect(server.url()).lease(6 * SECOND).await?;
     let command = |line: &str| drop(server.connection().ok(&line.split(' ').collect::<Vec<_>>()));
     for (scenario, reason) in [
         ("unresponsive server", "expired"),
@@ -88,10 +90,10 @@ async fn lost_lock_is_logged_once_with_name_token_and_reason() -> Result {
     ] {
         let from = logs::thread_lines().len();
         let lock = client.lock("a");
-        let lock = if reason == "max_hold" {
-            lock.max_hold(100 * MILLI)
-        } else {
-            lock
+        let lock = match reason {
+            "max_hold" => lock.max_hold(100 * MILLI),
+            "expired" => lock.lease(SECOND),
+            _ => lock,
         };
         let guard = with_timeout("the lock", lock.lock()).await?;
         let line = format!("lock=\"a\" token={} reason=\"{reason}\"", guard.token());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockwright::{Client, LockError};
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
+use crate::clients::{connect_patiently, wait_for_waiters};
 use crate::harness::LEASE;
 use crate::support::progress::count_reaches;
 use crate::support::proxy::{Direction, Proxy};
@@ -86,10 +86,8 @@ async fn backoff_is_capped(server: &Service) -> Result {
 async fn idle_waiter_notices_an_outage(server: &Service) -> Result {
     let proxy = Proxy::to(server.port());
     let holder = Client::connect(server.url()).await?;
-    let waiter = Client::connect(server.url_at(proxy.port()))
-        .lease(LEASE)
-        .unavailable_after(LEASE)
-        .await?;
+    let waiter = Client::connect(server.url_at(proxy.port()));
+    let waiter = connect_patiently(waiter.lease(LEASE).unavailable_after(LEASE)).await;
     let _guard = holder.lock("outage").await?;
     let waiting = tokio::spawn(waiter.lock("outage").lock());
     wait_for_waiters(&holder, "outage", 1).await;

@@ -8,6 +8,7 @@ use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
 use super::{assert_refused, url};
+use crate::clients::connect_patiently;
 use crate::support::mysql::{Admin, for_server};
 use crate::support::proxy::Proxy;
 use crate::support::service::Service;
@@ -176,9 +177,8 @@ async fn client_follows_the_writable_host(first: &Service, admin: &mut Admin) ->
     let hosts = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
     let client = Client::connect(format!("mysql://root@{hosts}/app?lease=6s")).await?;
     let guard = client.lock("before").await?;
-    let single_host = Client::connect(first.url())
-        .unavailable_after(1000 * MILLI)
-        .await?;
+    let single_host =
+        connect_patiently(Client::connect(first.url()).unavailable_after(1000 * MILLI)).await;
     assert_eq!(single_host.inspect("before").await?.len(), 1);
 
     second_admin.execute("SET GLOBAL read_only = OFF").await;

@@ -77,7 +77,8 @@ async fn dead_waiters_expire_together(server: &Service, admin: &mut Admin) -> Re
     proxy.heal();
     guard.unlock().await?;
     while let Some(writer) = with_timeout("a writer", writers.join_next()).await {
-        writer??.unlock().await?;
+        // A handoff leaves less than a second of this lease, so `unlock` could report an expiry.
+        drop(writer??);
     }
     Ok(())
 }

@@ -18,7 +18,6 @@ mod transactions;
 mod waiters;
 
 use lockwright::Client;
-use tokio::time::Instant;
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::RECHECK_ALLOWANCE;
@@ -26,7 +25,7 @@ use crate::scenarios::run_fault_scenarios;
 use crate::support::fence::{Fence, Writer};
 use crate::support::proxy::{Direction, Proxy};
 use crate::support::service::Service;
-use crate::support::time::with_timeout;
+use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result};
 
 #[test]
@@ -134,14 +133,8 @@ async fn cached_value_expires_when_the_server_is_unresponsive() -> Result {
         .await?;
     let cached = reader.rw_lock("a").cached();
     let value = cached.get(async { anyhow::Ok(()) }).await?;
-    let started = Instant::now();
     proxy.black_hole(Direction::ToServer);
-    with_timeout("cache invalidation", cached.changed(&value)).await;
-    assert!(
-        started.elapsed() < RECHECK_ALLOWANCE + 1000 * MILLI,
-        "{:?}",
-        started.elapsed()
-    );
+    within(RECHECK_ALLOWANCE + 1000 * MILLI, cached.changed(&value)).await;
     Ok(())
 }
 

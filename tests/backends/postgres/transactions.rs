@@ -8,6 +8,7 @@ use lockwright::{Client, LockError};
 use super::database::{Database, session};
 use crate::support::progress::count_reaches;
 use crate::support::service::Service;
+use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// Records every write to a ticket. The trigger is deferred, so it sees the mode of the commit.
@@ -63,14 +64,30 @@ async fn acquire_costs_at_most_one_durable_commit() -> Result {
 async fn grant_is_durable_in_a_batch_with_releases() -> Result {
     let database = Database::start().await?;
     let client = database.client().await?;
-    let (before, after) = (client.lock("a").await?, client.lock("c").await?);
     database.execute(RECORD_WRITES).await?;
-    let (before, guard, after) =
-        tokio::join!(before.unlock(), client.lock("b").lock(), after.unlock());
-    let _guard = (before?, guard?, after?);
-    let sql = "SELECT count(DISTINCT xid) = 1 AND bool_and(is_durable) FROM writes";
-    assert!(database.value::<bool>(sql).await?);
-    Ok(())
+    // The dispatcher has its own thread, so it can send the first request before the others exist.
+    with_timeout("a batch of all three", async {
+        loop {
+            let (before, after) = (client.lock("a").await?, client.lock("c").await?);
+            database.execute("DELETE FROM writes").await?;
+            let (before, guard, after) =
+                tokio::join!(before.unlock(), client.lock("b").lock(), after.unlock());
+            let ((), guard, ()) = (before?, guard?, after?);
+            if database
+                .value("SELECT count(DISTINCT xid) = 1 FROM writes")
+                .await?
+            {
+                assert!(
+                    database
+                        .value::<bool>("SELECT bool_and(is_durable) FROM writes")
+                        .await?
+                );
+                return Ok(());
+            }
+            guard.unlock().await?;
+        }
+    })
+    .await
 }
 
 #[tokio::test]

@@ -59,7 +59,7 @@ async fn dead_writers_stop_blocking_readers() -> Result {
 async fn live_waiters_keep_their_positions() -> Result {
     let database = Database::start().await?;
     let client = Client::connect(database.server.url())
-        .lease(3000 * MILLI)
+        .lease(9000 * MILLI)
         .await?;
     let guard = client.fair_lock("a").await?;
     let mut waiters = Vec::new();

@@ -32,7 +32,7 @@ struct Fleet {
 impl Fleet {
     async fn start(lock_url: &str, postgres: &Service) -> Result<Self> {
         let separator = if lock_url.contains('?') { '&' } else { '?' };
-        let url = format!("{lock_url}{separator}lease=4s");
+        let url = format!("{lock_url}{separator}lease=9s");
         let slow_link = Proxy::to(postgres.port());
         let database = Client::connect(postgres.url()).await?;
         let writer = Instance::start_with(&url, Some(postgres.url_at(slow_link.port()))).await?;
