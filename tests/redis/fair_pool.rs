@@ -53,11 +53,11 @@ struct Journal {
     ever_granted: BTreeSet<String>,
     holders: BTreeSet<String>,
     most_holders: usize,
-    /// When each running grace period ends, in Unix milliseconds.
-    grace_periods: BTreeMap<String, f64>,
+    /// When each grace period, hold and liveness lease ends, in Unix milliseconds.
+    deadlines: BTreeMap<String, f64>,
     /// The grace periods in which the client came back.
     timely_returns: usize,
-    /// The waiters of clients that a busy machine kept away for longer. They lose their positions.
+    /// The waiters of clients that a busy machine made miss a deadline. They lose their positions.
     displaced: BTreeSet<String>,
     is_complete: bool,
 }
@@ -81,16 +81,17 @@ impl Journal {
     fn record(&mut self, line: &str) {
         // The arguments of a script call are many, and of no interest.
         let words = line.split('"').skip(1).step_by(2).take(20);
-        match words.collect::<Vec<_>>()[..] {
+        let words: Vec<_> = words.collect();
+        if let ["HSET", _, "token", _, field, value] = words[..] {
+            self.deadlines.insert(field.into(), first_number(value));
+        }
+        match words[..] {
             ["RPUSH", _, entry] => {
                 let ticket = entry.split(' ').next().unwrap_or_default();
                 self.queued.push(ticket.into());
                 self.ever_queued.insert(ticket.into());
             }
-            ["HSET", _, "token", _, field, period] if field.ends_with(".grace") => {
-                self.grace_periods
-                    .insert(field.into(), first_number(period));
-            }
+
             ["HSET", _, "token", _, ticket, hold] if hold.contains(" 1/4 ") => {
                 // A renewal writes the hold again.
                 if self.ever_granted.insert(ticket.into()) {
@@ -105,7 +106,7 @@ impl Journal {
             ["HDEL", _, ref fields @ ..] => {
                 for field in fields {
                     self.holders.remove(*field);
-                    self.end_grace_period(field, first_number(line) * 1000.0);
+                    self.check_deadline(field, first_number(line) * 1000.0);
                 }
             }
             ["ECHO", "done"] => self.is_complete = true,
@@ -113,17 +114,24 @@ impl Journal {
         }
     }
 
-    fn end_grace_period(&mut self, field: &str, now: f64) {
-        match self.grace_periods.remove(field) {
-            Some(end) if now < end => self.timely_returns += 1,
+    fn check_deadline(&mut self, field: &str, removed_at: f64) {
+        match self.deadlines.remove(field) {
+            Some(deadline) if removed_at < deadline => {
+                self.timely_returns += usize::from(field.ends_with(".grace"))
+            }
             Some(_) => {
-                let client = field.trim_end_matches("0.grace");
+                let client = field.split(':').next().unwrap_or_default();
                 let waiters = self.ever_queued.difference(&self.ever_granted);
                 self.displaced
                     .extend(waiters.filter(|it| it.starts_with(client)).cloned());
+                self.displaced.insert(field.into());
             }
             None => {}
         }
+    }
+
+    fn has_stalled(&self) -> bool {
+        self.deadlines.keys().any(|field| field.ends_with(".grace"))
     }
 }
 
@@ -193,7 +201,7 @@ async fn jobs_are_granted_in_queue_order() -> Result {
     disconnect(&proxies[..4]);
     pool.resize(PERMITS).await?;
     eventually("the queue to stall", || {
-        !journal.lock().unwrap().grace_periods.is_empty()
+        journal.lock().unwrap().has_stalled()
     })
     .await;
     heal(&proxies[..4]);

@@ -19,7 +19,8 @@ async fn assert_few_calls(url: String, server: &Server, window: Duration) -> Res
     let names = || (0..WAITERS).map(|number| number.to_string());
     let holder = Client::connect(url.clone()).lease(600 * SECOND).await?;
     let _held = holder.lock_all(names()).await?;
-    let client = connect(url.clone()).await;
+    // A busy machine can need longer than the default to answer a burst.
+    let client = connect(url + "?unavailable_after=10m").await;
     for (index, name) in names().enumerate() {
         let lock = client.lock(name).lock();
         match index % 2 {

@@ -92,7 +92,7 @@ fn partition(proxy: &Proxy) {
     proxy.disconnect();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn quorum_behaves_like_a_single_server() -> Result {
     let (_servers, _proxies, [one, other]) = start_quorum(LEASE).await?;
@@ -220,7 +220,7 @@ async fn tolerates_two_of_five_servers_failing() -> Result {
 
 /// The holder has votes from servers 0 and 1. Server 0 restarts empty, so a competitor could
 /// otherwise form a second majority with server 2.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn restarted_server_cannot_vote_for_one_lease() -> Result {
     let mut servers: [Server; 3] = std::array::from_fn(|_| Server::start());
@@ -250,7 +250,7 @@ async fn restarted_server_cannot_vote_for_one_lease() -> Result {
 }
 
 /// The competitor reaches only the restarted server, which can vote again, and one other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn kept_lock_survives_a_server_restart() -> Result {
     let (mut servers, proxies, [one, other]) = start_quorum(LEASE).await?;
@@ -272,7 +272,7 @@ async fn kept_lock_survives_a_server_restart() -> Result {
 }
 
 /// One server is unreachable at the moment of cancellation.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn cancelled_keep_for_is_undone_on_every_server() -> Result {
     let (servers, proxies, [one, other]) = start_quorum(LEASE).await?;
@@ -298,7 +298,7 @@ async fn cancelled_keep_for_is_undone_on_every_server() -> Result {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn minority_client_does_not_block_others() -> Result {
     let (_servers, proxies, [one, isolated]) = start_quorum(LEASE).await?;
@@ -341,7 +341,7 @@ async fn force_release_wins_against_renewal() -> Result {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn waiters_miss_no_wakeups() -> Result {
     let (_servers, _proxies, clients) = start_quorum::<3>(LEASE).await?;
@@ -430,7 +430,7 @@ fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn one_server_under_two_addresses_has_one_vote() -> Result {
     let mut servers = [(); 2].map(|()| Server::start());
@@ -447,7 +447,7 @@ async fn one_server_under_two_addresses_has_one_vote() -> Result {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn split_vote_with_an_owner_resolves() -> Result {
     let (servers, proxies, [holder, with_owner, plain]) = start_quorum(MEDIUM_LEASE).await?;
@@ -474,7 +474,7 @@ async fn split_vote_with_an_owner_resolves() -> Result {
 }
 
 /// The holder has a bare majority, and one of its servers misses the first attempt to re-enter.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "needs Redis"]
 async fn owner_that_queued_behind_a_vote_still_reenters() -> Result {
     let (servers, proxies, [client, other]) = start_quorum(LEASE).await?;

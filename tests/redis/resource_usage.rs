@@ -37,7 +37,9 @@ async fn idle_lock_key_expires() -> Result {
 #[ignore = "needs Redis"]
 async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
     let server = Server::start();
-    let (holder, client) = (connect(server.url()).await, connect(server.url()).await);
+    let holder = connect(server.url()).await;
+    // A busy machine can need longer than the default to answer a burst.
+    let client = connect(server.url() + "?unavailable_after=10m").await;
     let (guard, mut admin) = (holder.lock("a").await?, server.connection());
     let (order, mut tasks) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
     let started = tokio::time::Instant::now();
@@ -51,7 +53,7 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
             guard.unlock().await?;
             anyhow::Ok(())
         }));
-        if number % 1000 == 999 {
+        if number % 100 == 99 {
             let mut length = || admin.ok(&["LLEN", "lockwright:{a}:queue"]).int();
             count_reaches("the queue", number + 1, async || length()).await;
             assert_eq!(length(), number + 1);
