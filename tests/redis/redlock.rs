@@ -8,6 +8,7 @@ use futures_util::future::try_join_all;
 use lockwright::{Client, ConnectError, LockError, LossReason, Owner};
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
@@ -400,10 +401,18 @@ fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
             .for_each(|proxies| proxies[victim].fake_uptime(false));
         let guard = holder.lock("a").await?;
         match fault {
-            "kill" => servers[victim].kill(),
-            "restart" => servers[victim].restart(),
+            "kill" | "restart" => servers[victim].kill(),
             command => drop(servers[victim].connection().ok(&[command])),
         }
+        // Starting a server can take longer than a vote lasts, so it must not block the renewal.
+        let restarts = fault == "restart";
+        let _servers = spawn_blocking(move || {
+            if restarts {
+                servers[victim].restart();
+            }
+            servers
+        })
+        .await?;
         // More than a lease, so that a restarted server can also vote again.
         let rival = other
             .lock("a")
@@ -411,7 +420,8 @@ fn minority_failure_just_after_a_grant_loses_nothing() -> Result {
             .await?;
         assert!(
             rival.is_none() && guard.is_held(),
-            "{fault} on server {victim}"
+            "{fault} on server {victim}: {rival:?}, {:?}",
+            guard.loss_reason()
         );
         other.force_release(&other.inspect("a").await?[0]).await?;
         with_timeout("the loss notification", guard.lost()).await;
