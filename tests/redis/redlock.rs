@@ -59,6 +59,19 @@ async fn start_quorum<const N: usize>(
         Client::connect(url(proxies.each_ref().map(Proxy::port), lease)).into_future()
     };
     let clients = try_join_all(proxies.each_ref().map(connect)).await?;
+    // Connecting waits only for a majority, and a hold without a spare vote tolerates no failure.
+    with_timeout("all connections", async {
+        for client in &clients {
+            while client
+                .info()
+                .await?
+                .iter()
+                .any(|(_, report)| report.is_err())
+            {}
+        }
+        anyhow::Ok(())
+    })
+    .await?;
     Ok((
         servers,
         proxies,
