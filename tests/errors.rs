@@ -108,7 +108,6 @@ async fn invalid_url_or_option() {
         "redis://HOST,HOST",
         "redis+unix://HOST",
         "redis-cluster://HOST/1",
-        "redisson-cluster://HOST",
         "redis-sentinel://HOST",
         &format!("redlock://HOST,{}", loopback(free_port())),
         "redlock://HOST,HOST,HOST",

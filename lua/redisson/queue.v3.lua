@@ -2,7 +2,7 @@
   The queue of a fair lock: a list of IDs, and a sorted set with the time in ms at which each waiter
   is presumed dead. Every waiter subscribes to a private channel.
 
-  Version 3 of the script differs from version 2 in this file alone.
+  Version 3 of the script differs from version 2 in this file and cluster.v3.lua.
 ]]
 
 -- Redisson's timeout per queue position, in ms. Java subtracts it whenever the queue advances.
@@ -36,6 +36,12 @@ local function wake_waiter(id)
   redis.call('PUBLISH', private_channel(id), WAKE_ONE)
 end
 
+-- A node counts only its own subscribers. lockwright subscribes on the lock's primary, but Java may
+-- use any node of a cluster, so there only the claim timeout reveals that it has crashed.
+local function has_disconnected(waiter)
+  return not (is_cluster and waiter.is_java) and subscriber_count(private_channel(waiter.id)) == 0
+end
+
 local function deadline_of(id)
   return tonumber(redis.call('ZSCORE', deadlines_key, id) or 0)
 end
@@ -62,7 +68,7 @@ end
 local function start_grace_periods()
   for _, id in ipairs(redis.call('LRANGE', queue_key, 0, -1)) do
     local waiter = parse_id(id)
-    local is_disconnected = waiter and not waiter.is_java and subscriber_count(private_channel(id)) == 0
+    local is_disconnected = waiter and not waiter.is_java and has_disconnected(waiter)
     if is_disconnected and deadline_of(id) > now_ms + GRACE_PERIOD then
       redis.call('ZADD', deadlines_key, now_ms + GRACE_PERIOD, id)
     end
@@ -77,7 +83,7 @@ local function queue_head()
       return id
     end
     local waiter = parse_id(id) or reject_foreign_data()
-    local is_disconnected, deadline = subscriber_count(private_channel(id)) == 0, deadline_of(id)
+    local is_disconnected, deadline = has_disconnected(waiter), deadline_of(id)
     if is_disconnected and (waiter.is_java or deadline <= now_ms) then
       remove_waiter(id)
     elseif deadline <= now_ms then

@@ -61,19 +61,14 @@ impl BackendKind {
             "redisson+unix" => Self::Redisson(Standalone, Unix),
             "redisson-sentinel" => Self::Redisson(Sentinel, Tcp),
             "redissons-sentinel" => Self::Redisson(Sentinel, Tls),
+            "redisson-cluster" => Self::Redisson(Cluster, Tcp),
+            "redissons-cluster" => Self::Redisson(Cluster, Tls),
             "mysql" | "mariadb" => Self::MySql,
             "postgres" | "postgresql" => Self::Postgres,
             "etcd" => Self::Etcd(Tcp),
             "etcds" => Self::Etcd(Tls),
             "zookeeper" => Self::ZooKeeper(Tcp),
             "zookeepers" => Self::ZooKeeper(Tls),
-            "redisson-cluster" | "redissons-cluster" => {
-                let base = scheme.trim_end_matches("-cluster");
-                return Err(ConnectError::invalid(format!(
-                    "the Redisson backend does not support Redis Cluster \
-                     (use {base}:// or {base}-sentinel://)"
-                )));
-            }
             _ => {
                 return Err(ConnectError::invalid(
                     "unknown URL scheme: expected redis, rediss, valkey, redis+unix, \

@@ -29,12 +29,18 @@ async fn advice_keeps_the_redisson_format() {
         ("redisson://HOST", protected.port(), "user:password@"),
         ("redisson://user@HOST", protected.port(), "user:password@"),
         ("redisson://HOST", sentinel.port(), "redisson-sentinel://"),
-        ("redisson://HOST", cluster_node.port(), "does not support"),
+        (
+            "redisson://HOST",
+            cluster_node.port(),
+            "redisson-cluster://",
+        ),
         (
             "redisson://HOST,HOST",
             primary.port(),
             "redisson-sentinel://",
         ),
+        ("redisson-cluster://HOST", primary.port(), "redisson://"),
+        ("redisson-cluster://HOST/1", primary.port(), "a database"),
         ("redisson-sentinel://HOST", primary.port(), "/group"),
         (
             "redisson-sentinel://HOST/main",

@@ -40,18 +40,12 @@ impl Advice {
     pub fn for_cluster_node(self) -> String {
         match self.0 {
             BackendKind::Redlock(_) => "Redlock needs standalone servers".to_owned(),
-            BackendKind::Redisson(..) => {
-                "the Redisson backend does not support Redis Cluster".to_owned()
-            }
             _ => format!("use {}-cluster://host", self.scheme()),
         }
     }
 
     pub fn for_several_hosts(self) -> String {
         let scheme = self.scheme();
-        match self.0 {
-            BackendKind::Redisson(..) => format!("use {scheme}-sentinel://"),
-            _ => format!("use {scheme}-cluster:// or {scheme}-sentinel://"),
-        }
+        format!("use {scheme}-cluster:// or {scheme}-sentinel://")
     }
 }

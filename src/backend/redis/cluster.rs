@@ -1,7 +1,7 @@
 //! Redis Cluster: a connection to each primary, and the slot map that routes keys to them.
 //!
 //! A redirect or a timeout triggers a refresh of the slot map, and is returned as a transient error,
-//! so that the engine retries. Only [`Route::FollowFirstKey`] follows `ASK`.
+//! so that the engine retries. Only [`Route::FollowFirstKey`] and [`Cluster::read`] follow `ASK`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -93,10 +93,23 @@ impl Cluster {
         map.primary_for(key) == map.primary_for(other)
     }
 
+    pub fn connection_for(&self, key: &str) -> Result<Arc<Connection>> {
+        let node = self.map.lock_unpoisoned().connection_for(key);
+        node.map_err(|error| self.on_error(error))
+    }
+
+    /// Sends a command that reads only `key`, to the node that has the key.
+    pub async fn read(&self, key: &str, command: &[&str]) -> Result<Vec<String>> {
+        let result = match self.connection_for(key)?.send(command).await {
+            Err(error) => async { self.follow_ask(error).await?.send(command).await }.await,
+            reply => reply,
+        };
+        result.map_err(|error| self.on_error(error))
+    }
+
     /// Runs a script on the primary for its keys, which must all be in the same slot.
     pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
-        let node = self.map.lock_unpoisoned().connection_for(call.first_key());
-        let node = node.map_err(|error| self.on_error(error))?;
+        let node = self.connection_for(call.first_key())?;
         let mut result = node.eval(call).await;
         if call.route == Route::FollowFirstKey
             && let Err(error) = &result
@@ -111,17 +124,21 @@ impl Cluster {
     /// has no queue on either node, so this leaves the queue out.
     async fn eval_migrating(&self, source: &Connection, call: &ScriptCall) -> Result<Strings> {
         let call = &call.without_other_keys();
-        let redirect = match source.eval(call).await {
-            Ok(reply) => return Ok(reply),
-            Err(error) => error,
-        };
+        match source.eval(call).await {
+            Err(error) => self.follow_ask(error).await?.eval(call).await,
+            reply => reply,
+        }
+    }
+
+    /// Returns a connection on which to repeat one command after `ASK`. Returns any other error.
+    async fn follow_ask(&self, redirect: BackendError) -> Result<Connection> {
         let Some(address) = ask_target(&redirect) else {
             return Err(redirect);
         };
         // ASKING applies to the next command, so the connection cannot be shared.
         let target = Connection::auxiliary(self.config.with_address(address));
         match target.send(&["ASKING"]).await {
-            Ok(_) => target.eval(call).await,
+            Ok(_) => Ok(target),
             // The ACL need not allow ASKING. The caller then waits for the migration to finish.
             Err(BackendError::Permanent(_)) => Err(redirect),
             // Not the redirect, which would make `inspect` report a held lock as free.
@@ -230,12 +247,14 @@ impl Refresher {
         Arc::new(Connection::open(config, self.channel.clone(), listener))
     }
 
-    /// A cluster sends each message to all nodes. Accept only the copy from the lock's primary.
+    /// A cluster sends each message to all nodes. Accept only the copy from the lock's primary,
+    /// if the message has a hash tag that identifies it.
     fn deduplicating_listener(&self, node: Address) -> Listener {
         let map = Arc::downgrade(&self.map);
         let listener = self.listener.clone();
         Arc::new(move |event| {
             if let ConnectionEvent::Message(message) = &event
+                && message.payload.contains('{')
                 && let Some(map) = map.upgrade()
                 && let Some(primary) = map.lock_unpoisoned().primary_for(&message.payload)
                 && *primary != node

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -51,6 +52,10 @@ struct Socket {
     runtime: Handle,
     /// Serves [`Route::Bulk`]. It closes with this socket, so it never reads from a former primary.
     bulk: OnceLock<Connection>,
+    /// Subscribes to shard channels, and also closes with this socket.
+    sharded: OnceLock<Arc<Connection>>,
+    has_shard_channels: bool,
+    listener: Listener,
 }
 
 impl Socket {
@@ -64,11 +69,29 @@ impl Socket {
             })
         })
     }
+
+    fn sharded(&self) -> &Arc<Connection> {
+        self.sharded.get_or_init(|| {
+            let _context = self.runtime.enter();
+            let listener = self.listener.clone();
+            let forward_messages = Arc::new(move |event| {
+                if let ConnectionEvent::Message(_) = event {
+                    listener(event);
+                }
+            });
+            Arc::new(Connection::start(
+                self.config.clone(),
+                None,
+                forward_messages,
+            ))
+        })
+    }
 }
 
 pub struct Connection {
     address: String,
     state: watch::Receiver<State>,
+    generation: Arc<AtomicU64>,
     probe_requested: Arc<Notify>,
     replicas: u8,
     fails_fast: bool,
@@ -92,18 +115,21 @@ impl Connection {
     fn start(config: ServerConfig, channel: Option<String>, listener: Listener) -> Self {
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let probe_requested = Arc::new(Notify::new());
+        let generation = Arc::<AtomicU64>::default();
         let supervisor = Supervisor {
             // An auxiliary connection reuses a configuration that works.
             has_connected: channel.is_none(),
             channel,
             listener,
             state: sender,
+            generation: generation.clone(),
             log: ConnectionLog::default(),
             probe_requested: probe_requested.clone(),
         };
         Self {
             address: config.address.to_string(),
             state,
+            generation,
             probe_requested,
             replicas: config.replicas,
             fails_fast: config.fails_fast,
@@ -206,6 +232,25 @@ impl Connection {
         self.state.borrow().is_ok()
     }
 
+    /// Returns whether the first attempt to connect is still in progress.
+    pub fn is_starting(&self) -> bool {
+        matches!(&*self.state.borrow(), Err(error) if *error == not_connected().at(&self.address))
+    }
+
+    /// Returns a number that changes whenever the subscriptions made with `send` are lost.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(SeqCst)
+    }
+
+    /// Returns a second connection to this cluster node, for `SSUBSCRIBE` and `SUNSUBSCRIBE` only.
+    /// Its messages reach this connection's listener. The first call opens it.
+    ///
+    /// Returns `None` while disconnected, or if the server has no shard channels.
+    pub fn sharded(&self) -> Option<Arc<Self>> {
+        let socket = self.state.borrow().clone().ok()?;
+        socket.has_shard_channels.then(|| socket.sharded().clone())
+    }
+
     /// Returns the current socket, and waits briefly for one during a reconnect.
     async fn wait_until_connected(&self) -> State {
         let is_settled = |state: &State| match state {
@@ -244,6 +289,7 @@ struct Supervisor {
     channel: Option<String>,
     listener: Listener,
     state: watch::Sender<State>,
+    generation: Arc<AtomicU64>,
     probe_requested: Arc<Notify>,
     has_connected: bool,
     log: ConnectionLog,
@@ -315,6 +361,9 @@ impl Supervisor {
             config: config.clone(),
             runtime: Handle::current(),
             bulk: OnceLock::new(),
+            sharded: OnceLock::new(),
+            has_shard_channels: established.has_shard_channels,
+            listener: self.listener.clone(),
         };
         let socket = Arc::new(socket);
         self.publish_socket(&socket);
@@ -404,6 +453,7 @@ impl Supervisor {
     fn publish_failure(&self, error: BackendError) {
         error.log(&self.log);
         if self.state.borrow().is_ok() {
+            self.generation.fetch_add(1, SeqCst);
             (self.listener)(ConnectionEvent::Disconnected);
         }
         let error = match error {

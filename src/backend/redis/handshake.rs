@@ -17,6 +17,8 @@ pub const HELLO: &[&str] = &["HELLO", "3"];
 
 /// The first release with `LPOS`.
 const MIN_VERSION: [u32; 3] = [6, 0, 6];
+/// The first release with `SSUBSCRIBE`.
+const SHARD_CHANNELS_VERSION: [u32; 3] = [7, 0, 0];
 
 /// A connection that is ready for lock operations.
 pub struct Established {
@@ -24,6 +26,7 @@ pub struct Established {
     pub subscription: Subscription,
     /// Whether the server was too full to accept the subscription.
     pub is_subscription_pending: bool,
+    pub has_shard_channels: bool,
     /// The server's `maxmemory-policy`, unless the ACL denies `INFO`.
     pub eviction_policy: Option<String>,
 }
@@ -48,7 +51,8 @@ pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<E
         connection.send(&["PUBSUB", "NUMSUB"]),
         connection.send(&["INFO", "memory"]),
     );
-    check_server(config, &hello?)?;
+    let hello = hello?;
+    check_server(config, &hello)?;
     loaded?;
     numsub?;
     if let Some(min_uptime) = config.min_uptime {
@@ -67,21 +71,15 @@ pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<E
         connection,
         subscription,
         is_subscription_pending,
+        has_shard_channels: !is_older_than(&hello, SHARD_CHANNELS_VERSION),
         eviction_policy: info_field(&memory, "maxmemory_policy").map(str::to_owned),
     })
 }
 
 /// Checks the version, mode and role in a reply to [`HELLO`].
 pub fn check_server(config: &ServerConfig, hello: &[String]) -> Result<()> {
-    let field = |name| {
-        hello
-            .iter()
-            .skip_while(|item| *item != name)
-            .nth(1)
-            .map_or("", String::as_str)
-    };
-    let version: Vec<u32> = field("version").split('.').flat_map(str::parse).collect();
-    if version.len() >= 3 && version[..] < MIN_VERSION[..] {
+    let field = |name| hello_field(hello, name);
+    if is_older_than(hello, MIN_VERSION) {
         return Err(BackendError::permanent(UNSUPPORTED_VERSION));
     }
     if matches!(config.discovery, Discovery::Sentinel(_)) && field("role") == "replica" {
@@ -112,6 +110,18 @@ pub fn check_server(config: &ServerConfig, hello: &[String]) -> Result<()> {
         _ => Ok(()),
     };
     verdict.map_err(BackendError::Permanent)
+}
+
+fn hello_field<'a>(hello: &'a [String], name: &str) -> &'a str {
+    let mut items = hello.iter().skip_while(|item| *item != name);
+    items.nth(1).map_or("", String::as_str)
+}
+
+/// A server that reports no version counts as recent.
+fn is_older_than(hello: &[String], release: [u32; 3]) -> bool {
+    let parts = hello_field(hello, "version").split('.');
+    let version: Vec<u32> = parts.flat_map(str::parse).collect();
+    version.len() >= 3 && version[..] < release[..]
 }
 
 fn check_uptime(info: &str, min_uptime: Duration) -> Result<()> {

@@ -17,6 +17,10 @@ impl Keys {
         }
     }
 
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
     /// Returns `<namespace>:{<name>}`, the key of a lock's hash.
     ///
     /// The braces are a hash tag, which puts all keys of a lock in one cluster slot. The name is

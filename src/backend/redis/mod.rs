@@ -31,11 +31,11 @@ mod handshake;
 mod inspect;
 pub mod keys;
 mod lock_script;
-mod ping;
+pub mod ping;
 mod polling;
 mod raw_connection;
 mod reauthenticate;
-mod router;
+pub mod router;
 pub mod scripts;
 mod sentinel;
 #[cfg(test)]
@@ -63,8 +63,8 @@ use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Event, Feature, FencedWrite, LockInfo,
-    Operation, PendingReply, Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, codec,
+    Backend, BackendError, BackendHandle, Capabilities, Check, Event, Feature, FencedWrite,
+    LockInfo, Operation, PendingReply, Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, codec,
 };
 use crate::url::{Topology, Transport, Url};
 
@@ -222,7 +222,7 @@ impl Backend for RedisBackend {
     }
 
     async fn ping(&self, client_id: &str) -> Result<()> {
-        let name = ping::reachable_name(&self.router, &self.keys, client_id);
+        let name = ping::reachable_name(&self.router, |name| self.keys.lock(name), client_id);
         let request = Request::for_ticket(&name, &format!("{client_id}:0"));
         let revoke = self.call(Operation::Revoke, &request);
         let detect = ping::detect_polling(&self.router, &self.keys, &name, &self.polling);
@@ -293,6 +293,11 @@ impl Backend for RedisBackend {
 
     async fn server_info(&self) -> Result<Vec<ServerInfo>> {
         Ok(self.router.server_info().await)
+    }
+
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        let check = super::redisson::check_for_locks(&self.router, self.keys.namespace()).await;
+        Ok(vec![check])
     }
 
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {

@@ -11,11 +11,11 @@ const MAX_CANDIDATES: usize = 64;
 
 /// Returns an unused lock name, on a connected server if possible. It is random, so that a retry
 /// avoids a slot that is migrating or unassigned.
-pub fn reachable_name(router: &Router, keys: &Keys, client_id: &str) -> String {
+pub fn reachable_name(router: &Router, key_of: impl Fn(&str) -> String, client_id: &str) -> String {
     let random_name = || format!("{client_id}-{:08x}", fastrand::u32(..));
     std::iter::repeat_with(random_name)
         .take(MAX_CANDIDATES)
-        .find(|name| router.is_connected_for(&keys.lock(name)))
+        .find(|name| router.is_connected_for(&key_of(name)))
         .unwrap_or_else(random_name)
 }
 

@@ -1,6 +1,7 @@
 //! A common interface to a single server and a cluster.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 
@@ -8,11 +9,11 @@ use super::cluster::Cluster;
 use super::config::{Discovery, ServerConfig};
 use super::connection::{Connection, Listener};
 use super::scripts::{Script, ScriptCall};
-use crate::protocol::{Result, ServerInfo, Strings};
+use crate::protocol::{BackendError, Result, ServerInfo, Strings};
 
 pub enum Router {
     /// A standalone server, or the current primary of a Sentinel group.
-    Single(Connection),
+    Single(Arc<Connection>),
     Cluster(Cluster),
 }
 
@@ -23,7 +24,7 @@ impl Router {
                 Self::Cluster(Cluster::open(seeds.clone(), config, channel, listener))
             }
             Discovery::Direct | Discovery::Sentinel(_) => {
-                Self::Single(Connection::open(config, channel, listener))
+                Self::Single(Arc::new(Connection::open(config, channel, listener)))
             }
         }
     }
@@ -42,10 +43,7 @@ impl Router {
     }
 
     pub fn probe(&self) {
-        match self {
-            Self::Single(connection) => connection.probe(),
-            Self::Cluster(cluster) => cluster.nodes().iter().for_each(|node| node.probe()),
-        }
+        self.nodes().iter().for_each(|node| node.probe());
     }
 
     /// Runs a script on the server that stores its first key.
@@ -54,6 +52,38 @@ impl Router {
             Self::Single(connection) => connection.eval(call).await,
             // Boxed to keep the future of a call to a single server small.
             Self::Cluster(cluster) => Box::pin(cluster.eval(call)).await,
+        }
+    }
+
+    /// Sends a command that reads only `key`.
+    pub async fn read(&self, key: &str, command: &[&str]) -> Result<Vec<String>> {
+        match self {
+            Self::Single(connection) => connection.send(command).await,
+            Self::Cluster(cluster) => Box::pin(cluster.read(key, command)).await,
+        }
+    }
+
+    /// Returns the connection to the primary for `key`.
+    pub fn connection_for(&self, key: &str) -> Result<Arc<Connection>> {
+        match self {
+            Self::Single(connection) => Ok(connection.clone()),
+            Self::Cluster(cluster) => cluster.connection_for(key),
+        }
+    }
+
+    /// Returns the connections to all primaries.
+    pub fn nodes(&self) -> Vec<Arc<Connection>> {
+        match self {
+            Self::Single(connection) => vec![connection.clone()],
+            Self::Cluster(cluster) => cluster.nodes(),
+        }
+    }
+
+    /// See [`Cluster::on_error`].
+    pub fn on_error(&self, error: BackendError) -> BackendError {
+        match self {
+            Self::Single(_) => error,
+            Self::Cluster(cluster) => cluster.on_error(error),
         }
     }
 
@@ -76,20 +106,10 @@ impl Router {
     /// reconnect, which loads it.
     pub async fn preload(&self, script: &Script) {
         let command = ["SCRIPT", "LOAD", script.source];
-        match self {
-            Self::Single(connection) => drop(connection.send(&command).await),
-            Self::Cluster(cluster) => {
-                join_all(cluster.nodes().iter().map(|node| node.send(&command))).await;
-            }
-        }
+        join_all(self.nodes().iter().map(|node| node.send(&command))).await;
     }
 
     pub async fn server_info(&self) -> Vec<ServerInfo> {
-        match self {
-            Self::Single(connection) => vec![connection.server_info().await],
-            Self::Cluster(cluster) => {
-                join_all(cluster.nodes().iter().map(|node| node.server_info())).await
-            }
-        }
+        join_all(self.nodes().iter().map(|node| node.server_info())).await
     }
 }

@@ -13,6 +13,7 @@ pub static FENCED: Script = Script::new(include_str!("../../../lua/fenced.v2.lua
 pub static REDISSON: Script = Script::new(concat!(
     include_str!("../../../lua/redisson/prelude.v2.lua"),
     include_str!("../../../lua/redisson/ids.v2.lua"),
+    include_str!("../../../lua/redisson/cluster.v3.lua"),
     include_str!("../../../lua/redisson/state.v2.lua"),
     include_str!("../../../lua/redisson/renew.v2.lua"),
     include_str!("../../../lua/redisson/queue.v3.lua"),

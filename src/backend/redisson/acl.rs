@@ -9,9 +9,13 @@ const REQUIRED_ACL: &str = "resetchannels ~* &redisson_* &lockwright:wake:* +inf
     +incr +hdel +hgetall +hscan +hset +lindex +lpos +lrange +lrem +rpush +zadd +zrange +zrem \
     +zscore +publish +pubsub|numsub +pubsub|channels +scan";
 
+/// The category covers the commands for shard channels, whose names Redis 6 would reject.
+const CLUSTER_ACL: &str = " +cluster|slots +asking +@pubsub";
+
 /// Replaces the native backend's rules, which the shared connection code suggests.
-pub fn with_redisson_rules(mut error: BackendError) -> BackendError {
+pub fn with_redisson_rules(mut error: BackendError, is_cluster: bool) -> BackendError {
     let (BackendError::Permanent(message) | BackendError::Transient(message)) = &mut error;
-    *message = message.replace(NATIVE_ACL, REQUIRED_ACL);
+    let additions = if is_cluster { CLUSTER_ACL } else { "" };
+    *message = message.replace(NATIVE_ACL, &format!("{REQUIRED_ACL}{additions}"));
     error
 }

@@ -3,7 +3,7 @@
 //! Their keys have no common prefix, so a lock is recognized by its shape: a hash with a TTL whose
 //! fields are holder IDs. Waiters are found through their private channels.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -12,61 +12,57 @@ use super::keys::{Keys, LockClass};
 use crate::backend::redis::connection::Connection;
 use crate::backend::redis::error::is_foreign_data;
 use crate::backend::redis::keys::escape_glob;
-use crate::protocol::{ALL_PERMITS, LockInfo, Result, TicketInfo, codec};
+use crate::backend::redis::router::Router;
+use crate::protocol::{ALL_PERMITS, BackendError, LockInfo, Result, TicketInfo};
 
-pub async fn inspect(connection: &Connection, keys: &Keys, pattern: &str) -> Result<Vec<LockInfo>> {
-    let channels = connection
-        .send(&["PUBSUB", "CHANNELS", "redisson_*"])
-        .await?;
+/// How many hashes are read concurrently.
+const READS_PER_BATCH: usize = 1000;
+
+pub async fn inspect(router: &Router, keys: &Keys, pattern: &str) -> Result<Vec<LockInfo>> {
     let key = keys.lock(pattern);
-    if !pattern.contains('*') {
-        let lock = read_lock(connection, keys, &key, &channels).await?;
-        return Ok(lock.into_iter().collect());
-    }
+    let (nodes, hashes) = if pattern.contains('*') {
+        let hashes = router.scan_hashes(&escape_glob(&key)).await?;
+        (router.nodes(), Vec::from_iter(hashes))
+    } else {
+        (vec![router.connection_for(&key)?], vec![key])
+    };
+    let channels = try_join_all(nodes.iter().map(|node| list_channels(router, node))).await;
+    let channels = channels.map_err(|error| router.on_error(error))?;
+    // A set, because a waiter on a cluster has both a plain and a sharded subscription.
+    let channels: BTreeSet<_> = channels.into_iter().flatten().collect();
 
-    let glob = escape_glob(&key);
-    // Keyed by name, because SCAN can return a key more than once.
-    let mut locks = BTreeMap::new();
-    let mut cursor = "0".to_owned();
-    loop {
-        let scan = [
-            "SCAN", &cursor, "MATCH", &glob, "COUNT", "1000", "TYPE", "hash",
-        ];
-        let page = connection.send(&scan).await?;
-        let (next, hashes) = page
-            .split_first()
-            .ok_or_else(|| codec::unexpected_reply(""))?;
-        let reads = hashes
+    let mut locks = Vec::new();
+    for batch in hashes.chunks(READS_PER_BATCH) {
+        let reads = batch
             .iter()
-            .map(|key| read_lock(connection, keys, key, &channels));
-        for lock in try_join_all(reads).await?.into_iter().flatten() {
-            locks.insert(lock.name.clone(), lock);
-        }
-        if next == "0" {
-            return Ok(locks.into_values().collect());
-        }
-        cursor.clone_from(next);
+            .map(|key| read_lock(router, keys, key, &channels));
+        locks.extend(try_join_all(reads).await?.into_iter().flatten());
     }
+    Ok(locks)
+}
+
+async fn list_channels(router: &Router, node: &Connection) -> Result<Vec<String>> {
+    let mut channels = node.send(&["PUBSUB", "CHANNELS", "redisson_*"]).await?;
+    if let Router::Cluster(_) = router {
+        match node.send(&["PUBSUB", "SHARDCHANNELS", "redisson_*"]).await {
+            // Servers before Redis 7 have no shard channels.
+            Err(BackendError::Permanent(_)) => {}
+            sharded => channels.extend(sharded?),
+        }
+    }
+    Ok(channels)
 }
 
 /// Returns `None` if the key is not a lock.
 async fn read_lock(
-    connection: &Connection,
+    router: &Router,
     keys: &Keys,
     key: &str,
-    channels: &[String],
+    channels: &BTreeSet<String>,
 ) -> Result<Option<LockInfo>> {
-    // Not HGETALL, because the key may be a large application hash.
-    let hscan = ["HSCAN", key, "0", "COUNT", "1000"];
-    let pttl = ["PTTL", key];
-    let (page, ttl) = match tokio::try_join!(connection.send(&hscan), connection.send(&pttl)) {
-        Err(error) if is_foreign_data(&error) => return Ok(None),
-        result => result?,
-    };
-    let Some(holders) = parse_holders(&page, &ttl.concat()) else {
+    let Some(holders) = read_holders(router, key).await? else {
         return Ok(None);
     };
-
     let mut waiters: Vec<_> = channels
         .iter()
         .filter_map(|channel| parse_waiter(key, channel))
@@ -80,6 +76,18 @@ async fn read_lock(
         holders,
         waiters,
     }))
+}
+
+/// Returns `None` if the key is not a lock.
+pub async fn read_holders(router: &Router, key: &str) -> Result<Option<Vec<TicketInfo>>> {
+    // Not HGETALL, because the key may be a large application hash.
+    let hscan = ["HSCAN", key, "0", "COUNT", "1000"];
+    let pttl = ["PTTL", key];
+    match tokio::try_join!(router.read(key, &hscan), router.read(key, &pttl)) {
+        Ok((page, ttl)) => Ok(parse_holders(&page, &ttl.concat())),
+        Err(error) if is_foreign_data(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Parses the replies to `HSCAN` (a cursor, then fields and values) and `PTTL`.

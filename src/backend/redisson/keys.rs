@@ -40,18 +40,45 @@ fn with_hash_tag(key: &str) -> String {
     }
 }
 
+/// Returns whether a cluster stores the lock at `key` and its derived keys in one slot.
+pub fn fits_one_slot(key: &str) -> bool {
+    match key.split_once('{') {
+        Some((_, rest)) => rest.find('}').is_some_and(|length| length > 0),
+        None => !key.contains('}'),
+    }
+}
+
+/// Returns a key in the lock's slot that never exists. A node rejects a call that declares it while
+/// the slot migrates. The script would otherwise abort halfway, at the first key that it deletes.
+pub fn absent_key(key: &str) -> String {
+    format!("{}:lockwright-absent", with_hash_tag(key))
+}
+
 /// The channels that a waiting ticket subscribes to.
 pub struct WaiterChannels {
     /// Named after the ticket. The subscription shows other clients that the waiter is alive.
     pub private: String,
-    shared: Vec<String>,
+    /// Announce a release to all waiters. Empty if the lock notifies only the private channel.
+    releases: Vec<String>,
+    /// Carry no messages. Readers count their subscribers, and yield to them.
+    writers: Vec<String>,
 }
 
 impl WaiterChannels {
     pub fn iter(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.private)
-            .chain(&self.shared)
+            .chain(&self.releases)
+            .chain(&self.writers)
             .map(String::as_str)
+    }
+
+    /// Returns the channels on which Java announces a release to this waiter.
+    pub fn published_by_java(&self) -> &[String] {
+        if self.releases.is_empty() {
+            std::slice::from_ref(&self.private)
+        } else {
+            &self.releases
+        }
     }
 }
 
@@ -121,18 +148,21 @@ impl Keys {
             Kind::Write => format!("{read_write}:{id}:write"),
             _ => format!("{mutex}:{id}"),
         };
-        let shared = match request.kind {
-            // A fair lock notifies only the head of its queue, on the private channel.
-            Kind::Fair => Vec::new(),
-            // Readers count the subscribers of the `:write` channels, and yield to them.
+        let writers = match request.kind {
             Kind::Write => vec![
-                mutex,
                 format!("{read_write}:write"),
                 format!("{read_write}:write:heartbeat"),
-                read_write,
             ],
+            _ => Vec::new(),
+        };
+        let releases = match request.kind {
+            Kind::Fair => Vec::new(),
             _ => vec![mutex, read_write],
         };
-        WaiterChannels { private, shared }
+        WaiterChannels {
+            private,
+            releases,
+            writers,
+        }
     }
 }

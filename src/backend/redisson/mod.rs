@@ -4,11 +4,16 @@
 //! retries after each message. It always subscribes before the attempt that reports it as queued,
 //! so it cannot miss a release. Holders are not notified of waiters.
 //!
+//! On a cluster, a waiter subscribes on the lock's primary, where the script can count it. Java may
+//! publish on shard channels instead, so the waiter subscribes to those as well (`sharded`).
+//!
 //! Start with `RedissonBackend::acquire`. The stored format is in `lua/redisson/`.
 
 mod acl;
+mod detect;
 mod inspect;
 mod keys;
+mod sharded;
 mod subscriptions;
 
 use std::sync::Arc;
@@ -17,20 +22,22 @@ use async_trait::async_trait;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use self::acl::with_redisson_rules;
-use self::keys::{CLIENT_CHANNEL_PREFIX, Keys, WaiterChannels};
-use self::subscriptions::{Subscriptions, Waiter};
+pub use self::detect::check_for_locks;
+use self::keys::{CLIENT_CHANNEL_PREFIX, Keys, WaiterChannels, absent_key, fits_one_slot};
+use self::subscriptions::Subscriptions;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use super::redis::config::ServerConfig;
-use super::redis::connection::{Connection, ConnectionEvent, Listener};
+use super::redis::connection::{ConnectionEvent, Listener};
 use super::redis::error::explain_foreign_data;
-use super::redis::scripts::{self, ScriptCall};
+use super::redis::ping::reachable_name;
+use super::redis::router::Router;
+use super::redis::scripts::{self, Route, ScriptCall};
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Event, Feature, Kind, LockInfo, Operation,
     Reply, Request, Result, ServerInfo, TOKENS_PER_GRANT, TicketAlphabet, codec,
 };
-use crate::runtime;
 use crate::url::{Topology, Transport, Url};
 
 const CAPABILITIES: Capabilities = Capabilities {
@@ -55,12 +62,12 @@ pub fn open(
 ) -> Result<BackendHandle, ConnectError> {
     let config = ServerConfig::from_url(url, options, topology, transport)?;
     let (sender, events) = unbounded_channel();
-    let subscriptions = Arc::<Subscriptions>::default();
+    let subscriptions = Arc::new(Subscriptions::new(topology, sender.clone()));
     let listener = event_listener(subscriptions.clone(), sender);
     let channel = format!("{CLIENT_CHANNEL_PREFIX}{}", options.client_id);
     let backend = Arc::new(RedissonBackend {
         policy: config.policy.clone(),
-        connection: Arc::new(Connection::open(config, channel, listener)),
+        router: Router::open(config, channel, listener),
         keys: Keys::new(&options.namespace),
         subscriptions,
     });
@@ -68,56 +75,78 @@ pub fn open(
 }
 
 struct RedissonBackend {
-    connection: Arc<Connection>,
+    router: Router,
     policy: ConnectionPolicy,
     keys: Keys,
     subscriptions: Arc<Subscriptions>,
 }
 
 impl RedissonBackend {
+    fn is_cluster(&self) -> bool {
+        matches!(self.router, Router::Cluster(_))
+    }
+
     /// Acquires the lock or waits for it, with three operations of the script: `acquire` is the
-    /// first attempt and yields to existing waiters, `queue` follows the subscription, and `wait`
+    /// first attempt and yields to existing waiters, `queue` follows a subscription, and `wait`
     /// is every later attempt.
     async fn acquire(&self, request: &Request) -> Result<Reply> {
         let channels = self.keys.waiter_channels(request);
-        let is_waiting = self.subscriptions.contains(&channels.private);
+        // A channel is in the slot of its lock.
+        let primary = || self.router.connection_for(&channels.private);
+        let is_waiting = self.subscriptions.contains(&primary()?, &channels);
         let operation = if is_waiting { "wait" } else { "acquire" };
         let mut reply = self.run(operation, request).await?;
         if reply == Reply::Busy {
-            self.subscriptions.add(request, &channels);
+            let node = primary()?;
+            self.subscriptions.add(&node, request, &channels);
             let subscribe: Vec<_> = ["SUBSCRIBE"].into_iter().chain(channels.iter()).collect();
             // Pipelined in this order, so a release is either seen by the script or delivered.
             let (subscribed, queued) = tokio::join!(
                 biased;
-                self.connection.send(&subscribe),
+                node.send(&subscribe),
                 self.run("queue", request),
             );
             reply = subscribed.and(queued)?;
         }
+        if self.is_cluster()
+            && matches!(reply, Reply::Queued { .. })
+            && Box::pin(self.subscribe_sharded(&channels)).await?
+        {
+            // That subscription has its own connection, so Java may have released before it began.
+            reply = self.run("queue", request).await?;
+        }
         if !matches!(reply, Reply::Queued { .. }) {
-            self.stop_waiting(request, &channels);
+            self.subscriptions.remove(request, &channels);
         }
         Ok(reply)
     }
 
-    /// Unsubscribes from the channels that no other ticket needs.
-    fn stop_waiting(&self, request: &Request, channels: &WaiterChannels) {
-        self.subscriptions.remove(request, channels, |unused| {
-            let connection = self.connection.clone();
-            runtime::send_now(async move {
-                let mut command = vec!["UNSUBSCRIBE"];
-                command.extend(unused.iter().map(String::as_str));
-                let _ = connection.send(&command).await;
-            });
-        });
+    /// Returns whether the waiter's shard channels needed a subscription, and now have one.
+    async fn subscribe_sharded(&self, channels: &WaiterChannels) -> Result<bool> {
+        let node = self.router.connection_for(&channels.private)?;
+        let previous = self.subscriptions.sharded(channels);
+        let confirmed = sharded::subscribe(&node, channels.published_by_java(), previous).await?;
+        if let Some(confirmation) = confirmed {
+            self.subscriptions.confirm_sharded(channels, confirmation);
+        }
+        Ok(confirmed.is_some())
+    }
+
+    fn explain(&self, error: BackendError) -> BackendError {
+        with_redisson_rules(error, self.is_cluster())
     }
 
     /// Calls the script, and repeats the call if the server needs more keys to be declared.
-    async fn eval(&self, mut keys: Vec<String>, args: &[&str]) -> Result<Vec<String>> {
+    async fn eval(
+        &self,
+        mut keys: Vec<String>,
+        args: &[&str],
+        route: Route,
+    ) -> Result<Vec<String>> {
         let known_count = keys.len();
         for _ in 0..MAX_DECLARATION_ATTEMPTS {
-            let call = ScriptCall::new(&scripts::REDISSON, &keys, args);
-            let reply = self.connection.eval(&call).await?.to_vec();
+            let call = ScriptCall::new(&scripts::REDISSON, &keys, args).via(route);
+            let reply = self.router.eval(&call).await?.to_vec();
             if reply.first().is_none_or(|line| line != "declare") {
                 return Ok(reply);
             }
@@ -137,9 +166,13 @@ impl RedissonBackend {
             Kind::Write => "write",
             Kind::Semaphore { .. } => return Err(CAPABILITIES.unsupported(Feature::Semaphores)),
         };
+        let mut keys = self.keys.declared_by(request);
+        if self.is_cluster() {
+            keys.push(absent_key(&keys[0]));
+        }
         let owner = request.owner.as_deref().unwrap_or_default();
         let lease = request.lease.as_millis().to_string();
-        let args = [
+        let mut args = [
             operation,
             kind,
             &request.ticket,
@@ -147,8 +180,13 @@ impl RedissonBackend {
             &lease,
             CLIENT_CHANNEL_PREFIX,
             if request.is_relaxed { "relaxed" } else { "" },
+            if self.is_cluster() { "cluster" } else { "" },
         ];
-        let text = match self.eval(self.keys.declared_by(request), &args).await {
+        let route = match operation {
+            "renew" => Route::FollowFirstKey,
+            _ => Route::Main,
+        };
+        let lines = match self.eval(keys, &args, route).await {
             Err(BackendError::Permanent(message)) if message.contains(": KIND ") => {
                 return Err(kind_mismatch(request));
             }
@@ -156,10 +194,18 @@ impl RedissonBackend {
                 let keys = self.keys.required_by(request);
                 return Err(explain_foreign_data(error, keys.iter().map(String::as_str)));
             }
-            Ok(lines) => lines.concat(),
+            Ok(lines) => lines,
         };
 
-        let mut reply = codec::decode_reply(&text, request.lease)?;
+        let text = lines.first().map_or("", String::as_str);
+        let mut reply = codec::decode_reply(text, request.lease)?;
+        // The slot is migrating, so a reader's own lease may be on another node than the hash.
+        if let Some(lease_key) = lines.get(1) {
+            args[0] = "renew_reader";
+            if self.eval(vec![lease_key.clone()], &args, route).await? == ["gone"] {
+                return Ok(Reply::NotHeld);
+            }
+        }
         if let Reply::Granted(grant) = &mut reply {
             // The script returns a timestamp. Scaling it reserves a range for local handoffs.
             grant.token *= TOKENS_PER_GRANT;
@@ -175,7 +221,11 @@ impl Backend for RedissonBackend {
     }
 
     fn is_connected(&self) -> bool {
-        self.connection.is_connected()
+        self.router.is_connected()
+    }
+
+    fn is_connected_for(&self, name: &str) -> bool {
+        self.router.is_connected_for(&self.keys.lock(name))
     }
 
     fn prefers_relaxed_rechecks(&self) -> bool {
@@ -188,34 +238,59 @@ impl Backend for RedissonBackend {
     }
 
     fn probe(&self) {
-        self.connection.probe();
+        self.router.probe();
+    }
+
+    async fn ping(&self, client_id: &str) -> Result<()> {
+        let name = reachable_name(&self.router, |name| self.keys.lock(name), client_id);
+        let request = Request::for_ticket(&name, &format!("{client_id}:0"));
+        self.call(Operation::Revoke, &request).await.map(drop)
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        if self.is_cluster() && !fits_one_slot(&self.keys.lock(&request.lock)) {
+            return match operation {
+                // Follows the refused acquire.
+                Operation::Release => Ok(Reply::NotHeld),
+                _ => Err(split_across_slots(request)),
+            };
+        }
         let result = match operation {
             Operation::Acquire => self.acquire(request).await,
             Operation::Renew => self.run(operation.wire_name(), request).await,
             _ => {
-                self.stop_waiting(request, &self.keys.waiter_channels(request));
+                let channels = self.keys.waiter_channels(request);
+                self.subscriptions.remove(request, &channels);
                 self.run(operation.wire_name(), request).await
             }
         };
-        let reply = result.map_err(with_redisson_rules)?;
+        let reply = result.map_err(|error| self.explain(error))?;
         self.policy.observe(operation, request);
         Ok(reply)
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
-        inspect::inspect(&self.connection, &self.keys, pattern)
+        inspect::inspect(&self.router, &self.keys, pattern)
             .await
-            .map_err(with_redisson_rules)
+            .map_err(|error| self.explain(error))
     }
 
     async fn server_info(&self) -> Result<Vec<ServerInfo>> {
-        let mut info = self.connection.server_info().await;
-        info.report = info.report.map_err(with_redisson_rules);
-        Ok(vec![info])
+        let explain = |info: ServerInfo| ServerInfo {
+            report: info.report.map_err(|error| self.explain(error)),
+            ..info
+        };
+        let servers = self.router.server_info().await;
+        Ok(servers.into_iter().map(explain).collect())
     }
+}
+
+fn split_across_slots(request: &Request) -> BackendError {
+    BackendError::Permanent(format!(
+        "Redisson's keys for {:?} would be in different cluster slots \
+         (remove the braces from the name, or use a hash tag such as {{user:1}})",
+        request.lock
+    ))
 }
 
 /// Explains the script's `KIND` error: Redisson stores plain and read/write locks differently.
@@ -232,14 +307,10 @@ fn event_listener(subscriptions: Arc<Subscriptions>, events: UnboundedSender<Eve
     let emit = move |event| drop(events.send(event));
     Arc::new(move |event| match event {
         ConnectionEvent::Connected => emit(Event::Reconnected),
-        ConnectionEvent::Disconnected => {
-            subscriptions.clear();
-            emit(Event::Disconnected);
-        }
+        ConnectionEvent::Disconnected => emit(Event::Disconnected),
+        ConnectionEvent::Message(message) if sharded::is_duplicate(&message.payload) => {}
         ConnectionEvent::Message(message) => {
-            for Waiter { lock, ticket } in subscriptions.waiters(&message.channel) {
-                emit(Event::Recheck { lock, ticket });
-            }
+            subscriptions.wake(&message.channel);
             // The client's own channel carries only revocations, which need no lock name.
             if let Some(revoked) = codec::decode_event(&message.payload, |_| None) {
                 emit(revoked);

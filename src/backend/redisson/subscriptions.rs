@@ -1,72 +1,199 @@
-//! Tracks which of this client's tickets wait on which channels.
+//! Tracks which of this client's tickets wait on which channels, and on which server.
+//!
+//! Commands that unsubscribe are sent under the mutex. Otherwise they could cancel the subscription
+//! of a new waiter on the same channel.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
+
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::keys::WaiterChannels;
-use crate::protocol::Request;
+use super::sharded::{self, Confirmation};
+use crate::backend::redis::connection::Connection;
+use crate::backend::redis::keys::hash_slot;
+use crate::protocol::{Event, Request};
+use crate::runtime;
 use crate::sync::MutexExt;
+use crate::url::Topology;
 
-#[derive(Default)]
 pub struct Subscriptions {
-    by_channel: Mutex<HashMap<String, Vec<Waiter>>>,
+    is_cluster: bool,
+    by_slot: Mutex<HashMap<u16, Slot>>,
+    events: UnboundedSender<Event>,
 }
 
-#[derive(Clone)]
-pub struct Waiter {
-    pub lock: Arc<str>,
-    pub ticket: Arc<str>,
+/// The subscriptions of one cluster slot, which move together. A single server has one slot.
+struct Slot {
+    /// Weak, so that the connection to a former primary can close.
+    node: Weak<Connection>,
+    /// The node's [generation](Connection::generation) when the subscriptions were made.
+    generation: u64,
+    channels: HashMap<String, Channel>,
+}
+
+#[derive(Default)]
+struct Channel {
+    waiters: Vec<Waiter>,
+    /// Whether the waiters also subscribe to the shard channel of this name.
+    is_sharded: bool,
+    /// Only on a private channel: the last subscription to its waiter's shard channels.
+    confirmation: Option<Confirmation>,
+}
+
+struct Waiter {
+    lock: Arc<str>,
+    ticket: Arc<str>,
 }
 
 impl Subscriptions {
-    pub fn add(&self, request: &Request, channels: &WaiterChannels) {
-        let mut by_channel = self.by_channel.lock_unpoisoned();
-        for channel in channels.iter() {
-            let waiters = by_channel.entry(channel.to_owned()).or_default();
-            waiters.push(Waiter {
+    pub fn new(topology: Topology, events: UnboundedSender<Event>) -> Self {
+        Self {
+            is_cluster: topology == Topology::Cluster,
+            by_slot: Mutex::default(),
+            events,
+        }
+    }
+
+    /// Returns whether the waiter is subscribed on `primary`.
+    pub fn contains(&self, primary: &Arc<Connection>, channels: &WaiterChannels) -> bool {
+        let number = self.slot_of(&channels.private);
+        let mut by_slot = self.by_slot.lock_unpoisoned();
+        self.discard_if_stale(&mut by_slot, number, primary);
+        (by_slot.get(&number)).is_some_and(|slot| slot.channels.contains_key(&channels.private))
+    }
+
+    /// Records a waiter that is about to subscribe on `primary`.
+    pub fn add(&self, primary: &Arc<Connection>, request: &Request, channels: &WaiterChannels) {
+        let number = self.slot_of(&channels.private);
+        let mut by_slot = self.by_slot.lock_unpoisoned();
+        self.discard_if_stale(&mut by_slot, number, primary);
+        let slot = by_slot.entry(number).or_insert_with(|| Slot {
+            node: Arc::downgrade(primary),
+            generation: primary.generation(),
+            channels: HashMap::new(),
+        });
+        for name in channels.iter() {
+            let channel = slot.channels.entry(name.to_owned()).or_default();
+            channel.is_sharded |=
+                self.is_cluster && channels.published_by_java().iter().any(|it| it == name);
+            channel.waiters.push(Waiter {
                 lock: request.lock.clone(),
                 ticket: request.ticket.clone(),
             });
         }
     }
 
-    /// Removes a waiter, and passes any channels that are now unused to `unsubscribe`.
-    ///
-    /// `unsubscribe` runs under the mutex and must send its command before it returns. Otherwise
-    /// it could cancel the subscription of a new waiter on the same channel.
-    pub fn remove(
-        &self,
-        request: &Request,
-        channels: &WaiterChannels,
-        unsubscribe: impl FnOnce(Vec<String>),
-    ) {
-        let mut by_channel = self.by_channel.lock_unpoisoned();
+    /// Removes a waiter, and unsubscribes from the channels that no other one needs.
+    pub fn remove(&self, request: &Request, channels: &WaiterChannels) {
+        let number = self.slot_of(&channels.private);
+        let mut by_slot = self.by_slot.lock_unpoisoned();
+        let Some(slot) = by_slot.get_mut(&number) else {
+            return;
+        };
         let mut unused = Vec::new();
-        for channel in channels.iter() {
-            let Some(waiters) = by_channel.get_mut(channel) else {
+        for name in channels.iter() {
+            let Some(channel) = slot.channels.get_mut(name) else {
                 continue;
             };
-            waiters.retain(|waiter| waiter.ticket != request.ticket);
-            if waiters.is_empty() {
-                by_channel.remove(channel);
-                unused.push(channel.to_owned());
+            channel.waiters.retain(|it| it.ticket != request.ticket);
+            if channel.waiters.is_empty() {
+                if channel.is_sharded {
+                    slot.unsubscribe_sharded(name);
+                }
+                slot.channels.remove(name);
+                unused.push(name.to_owned());
             }
         }
-        if !unused.is_empty() {
-            unsubscribe(unused);
+        slot.unsubscribe(unused);
+        if slot.channels.is_empty() {
+            by_slot.remove(&number);
         }
     }
 
-    pub fn contains(&self, channel: &str) -> bool {
-        self.by_channel.lock_unpoisoned().contains_key(channel)
+    /// Returns the waiter's last subscription to its shard channels.
+    pub fn sharded(&self, channels: &WaiterChannels) -> Option<Confirmation> {
+        self.with_channel(&channels.private, |channel| channel.confirmation)?
     }
 
-    pub fn waiters(&self, channel: &str) -> Vec<Waiter> {
-        let by_channel = self.by_channel.lock_unpoisoned();
-        by_channel.get(channel).cloned().unwrap_or_default()
+    pub fn confirm_sharded(&self, channels: &WaiterChannels, confirmation: Confirmation) {
+        self.with_channel(&channels.private, |channel| {
+            channel.confirmation = Some(confirmation);
+        });
     }
 
-    pub fn clear(&self) {
-        self.by_channel.lock_unpoisoned().clear();
+    /// Makes the waiters on a channel repeat their requests.
+    pub fn wake(&self, name: &str) {
+        self.with_channel(name, |channel| self.wake_waiters(channel));
+    }
+
+    fn wake_waiters(&self, channel: &Channel) {
+        for waiter in &channel.waiters {
+            let _ = self.events.send(Event::Recheck {
+                lock: waiter.lock.clone(),
+                ticket: waiter.ticket.clone(),
+            });
+        }
+    }
+
+    fn with_channel<T>(&self, name: &str, visit: impl FnOnce(&mut Channel) -> T) -> Option<T> {
+        let mut by_slot = self.by_slot.lock_unpoisoned();
+        let slot = by_slot.get_mut(&self.slot_of(name))?;
+        slot.channels.get_mut(name).map(visit)
+    }
+
+    fn slot_of(&self, channel: &str) -> u16 {
+        if self.is_cluster {
+            hash_slot(channel)
+        } else {
+            0
+        }
+    }
+
+    /// Forgets a slot's subscriptions after a disconnect, or if it has a new primary.
+    fn discard_if_stale(
+        &self,
+        by_slot: &mut HashMap<u16, Slot>,
+        number: u16,
+        primary: &Arc<Connection>,
+    ) {
+        let Some(slot) = by_slot.get(&number) else {
+            return;
+        };
+        if slot.node.as_ptr() != Arc::as_ptr(primary) {
+            // The server has already ended the sharded subscriptions.
+            slot.unsubscribe(slot.channels.keys().cloned().collect());
+            // Only the oldest waiter rechecks. The new primary takes the others for crashed until
+            // they subscribe there.
+            slot.channels.values().for_each(|it| self.wake_waiters(it));
+        } else if slot.generation != primary.generation() {
+            // The reconnect wakes all waiters. The sharded connection survives a mere timeout.
+            let sharded = slot.channels.iter().filter(|(_, it)| it.is_sharded);
+            sharded.for_each(|(name, _)| slot.unsubscribe_sharded(name));
+        } else {
+            return;
+        }
+        by_slot.remove(&number);
+    }
+}
+
+impl Slot {
+    fn unsubscribe(&self, channels: Vec<String>) {
+        if let Some(node) = self.node.upgrade()
+            && node.generation() == self.generation
+            && !channels.is_empty()
+        {
+            runtime::send_now(async move {
+                let mut command = vec!["UNSUBSCRIBE"];
+                command.extend(channels.iter().map(String::as_str));
+                let _ = node.send(&command).await;
+            });
+        }
+    }
+
+    fn unsubscribe_sharded(&self, channel: &str) {
+        if let Some(node) = self.node.upgrade() {
+            sharded::unsubscribe(&node, channel);
+        }
     }
 }

@@ -172,9 +172,6 @@ impl Executor {
             true => classify(text),
             false => classify(&format!("ERR {text}")),
         };
-        match &*self.router {
-            Router::Single(_) => error,
-            Router::Cluster(cluster) => cluster.on_error(error),
-        }
+        self.router.on_error(error)
     }
 }

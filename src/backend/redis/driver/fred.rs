@@ -135,6 +135,7 @@ impl Driver {
         let () = match command {
             "SUBSCRIBE" => pipeline.subscribe(channels).await?,
             "PSUBSCRIBE" => pipeline.psubscribe(channels).await?,
+            "SUNSUBSCRIBE" => pipeline.sunsubscribe(channels).await?,
             _ => pipeline.unsubscribe(channels).await?,
         };
         let hello = CustomCommand::new("HELLO", ClusterHash::Random, false);
@@ -154,7 +155,8 @@ impl Driver {
 
     async fn dispatch(&self, command: &Strings) -> Result<Strings, String> {
         let name = command.get(0).unwrap_or_default();
-        if name.ends_with("SUBSCRIBE") {
+        // fred treats the confirmation of SSUBSCRIBE as an ordinary reply.
+        if name.ends_with("SUBSCRIBE") && name != "SSUBSCRIBE" {
             let channels: Vec<_> = command.iter().skip(1).collect();
             Box::pin(self.send_tracked_change(name, &channels)).await?;
             return Ok(Strings::default());

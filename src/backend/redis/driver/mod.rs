@@ -8,6 +8,9 @@
 //! * A reply is flattened into a list of strings, and an error is returned as text.
 //! * Dropping the subscription closes the socket.
 //!
+//! `SSUBSCRIBE` and `SUNSUBSCRIBE` take one channel per command, and need a socket of their own: when
+//! a slot moves, the server sends an extra frame, which shifts replies to the wrong commands.
+//!
 //! Start with `fred.rs`, the default. `redis.rs` is used if both features are enabled.
 
 #[cfg(feature = "fred")]

@@ -143,7 +143,7 @@ impl Subscription {
         loop {
             let mut push = self.pushes.recv().await?;
             match push.kind {
-                PushKind::Message | PushKind::PMessage => {
+                PushKind::Message | PushKind::PMessage | PushKind::SMessage => {
                     let payload = from_redis_value(push.data.pop()?).unwrap_or_default();
                     let channel = from_redis_value(push.data.pop()?).unwrap_or_default();
                     return Some(Message { channel, payload });

@@ -1,0 +1,63 @@
+//! Subscriptions to shard channels, on which Java announces its releases in a Redis 7 cluster.
+//!
+//! They only speed a waiter up. One that fails or is lost is repeated at the waiter's next recheck,
+//! which also makes up for the messages that it has missed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tokio::time::Instant;
+
+use crate::backend::redis::connection::Connection;
+use crate::protocol::{BackendError, Result};
+use crate::runtime;
+
+/// A slot that moves away and back between two rechecks loses its subscriptions unnoticed.
+const RESUBSCRIBE_AFTER: Duration = Duration::from_secs(30);
+
+/// Records when, and on which socket, the server confirmed a subscription.
+#[derive(Clone, Copy)]
+pub struct Confirmation {
+    generation: u64,
+    at: Instant,
+}
+
+/// Subscribes to `channels` on `node`, unless the `previous` subscription can still be trusted.
+/// Returns the new confirmation, if any. Only a missing permission is an error.
+pub async fn subscribe(
+    node: &Connection,
+    channels: &[String],
+    previous: Option<Confirmation>,
+) -> Result<Option<Confirmation>> {
+    // Waiting for a reconnect would keep the waiter from reacting to plain messages.
+    let is_usable = |it: &Arc<Connection>| it.is_connected() || it.is_starting();
+    let Some(connection) = node.sharded().filter(is_usable) else {
+        return Ok(None);
+    };
+    let (generation, at) = (connection.generation(), Instant::now());
+    if previous.is_some_and(|it| it.generation == generation && at < it.at + RESUBSCRIBE_AFTER) {
+        return Ok(None);
+    }
+    let commands: Vec<_> = channels.iter().map(|it| ["SSUBSCRIBE", it]).collect();
+    match try_join_all(commands.iter().map(|command| connection.send(command))).await {
+        Ok(_) => Ok(Some(Confirmation { generation, at })),
+        Err(BackendError::Permanent(message)) if message.contains(": NOPERM ") => {
+            Err(BackendError::Permanent(message))
+        }
+        Err(_) => Ok(None),
+    }
+}
+
+/// Sends the command before it returns, so that it cannot cancel a later subscription.
+pub fn unsubscribe(node: &Connection, channel: &str) {
+    if let Some(connection) = node.sharded().filter(|it| it.is_connected()) {
+        let channel = channel.to_owned();
+        runtime::send_now(async move { connection.send(&["SUNSUBSCRIBE", &channel]).await });
+    }
+}
+
+/// Returns whether the script has also sent this message on the plain channel.
+pub fn is_duplicate(payload: &str) -> bool {
+    matches!(payload, "00" | "01")
+}
