@@ -32,6 +32,10 @@ mod mysql;
 mod postgres;
 #[cfg(feature = "driver")]
 mod redisson;
+#[cfg(feature = "driver")]
+mod redisson_cluster;
+#[cfg(feature = "driver")]
+mod redisson_java;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres"))]
 #[cfg_attr(not(feature = "postgres"), allow(dead_code))]
 mod relay;

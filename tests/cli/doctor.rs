@@ -1,14 +1,16 @@
 //! `lockwright doctor`.
 
 use futures_util::future::try_join_all;
+use lockwright::Client;
 use serde_json::Value;
 
 use crate::Result;
 use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
+use crate::support::cluster::Cluster;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::support::time::eventually;
+use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -181,6 +183,92 @@ async fn passes_with_the_acl_rules_that_the_error_suggests() -> Result {
     Ok(())
 }
 
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn passes_a_redisson_cluster_with_the_suggested_acl_rules() -> Result {
+    let (fixture, cluster) = (Fixture::new().await?, Cluster::start(3, 0).await);
+    let set_rules = |rules: &str| {
+        for node in 0..3 {
+            cluster.ok(node, &format!("ACL SETUSER worker reset on >rose {rules}"));
+        }
+    };
+    let url = cluster.redisson_url().replace("://", "://worker:rose@");
+    let args = format!("doctor --url {url}");
+    set_rules("-@all");
+    let error = fixture.run(&args).await?.stderr;
+    let (_, rules) = error.split_once("the ACL rules ").expect(&error);
+    let rules = rules.trim_end_matches([')', '\n']);
+    set_rules(rules);
+    fixture.run(&args).await?.assert_code(0);
+
+    let holder = Client::connect(&url).await?;
+    let guard = holder.lock("jobs").await?;
+    let ls = fixture.run(&format!("ls --url {url}")).await?;
+    ls.assert_code(0).assert_stdout("jobs");
+    guard.unlock().await?;
+
+    // Without either command, the waiters of one language would miss the other's releases.
+    if cluster.has_shard_channels() {
+        set_rules(&format!("{rules} -spublish"));
+        let outcome = fixture.run(&format!("{args}?unavailable_after=3s")).await?;
+        outcome.assert_code(1).assert_stdout("FAIL");
+
+        set_rules(&format!("{rules} -ssubscribe"));
+        let _guard = Client::connect(&url).await?.lock("jobs").await?;
+        let waiter = Client::connect(&url).await?.lock("jobs").lock();
+        let error = with_timeout("the refusal", waiter).await.unwrap_err();
+        assert!(error.to_string().contains(rules), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn native_url_warns_about_redisson_locks() -> Result {
+    const THREAD: &str = "8743c9c0-0795-4907-87fd-6c719a6b4586:1";
+    let (fixture, cluster) = (Fixture::new().await?, Cluster::start(3, 0).await);
+    let finding = async |url: &str| -> Result<Value> {
+        let outcome = fixture.run(&format!("doctor --json --url {url}")).await?;
+        let findings: Vec<Value> = serde_json::from_str(&outcome.assert_code(0).stdout)?;
+        let is_about_redisson = |it: &Value| it["text"].to_string().contains("Redisson:");
+        Ok(findings
+            .into_iter()
+            .find(is_about_redisson)
+            .expect("a finding"))
+    };
+    let url = fixture.server.url();
+    let command = |line: &str| {
+        let words: Vec<_> = line.split(' ').collect();
+        fixture.server.connection().ok(&words);
+    };
+
+    // Neither an application's hash nor a native lock of another namespace is mistaken for one.
+    command("HSET session visits 1");
+    command("EXPIRE session 600");
+    let native = Client::connect(format!("{url}?namespace=other")).await?;
+    let _guard = native.lock("a").await?;
+    assert_eq!(finding(&url).await?["status"], "ok");
+
+    command(&format!("HSET jobs {THREAD} 1"));
+    command("EXPIRE jobs 600");
+    let warning = finding(&url).await?;
+    assert_eq!(warning["status"], "warning");
+    assert!(warning["text"].to_string().contains("jobs"), "{warning}");
+
+    // A user who cannot read the hash still sees the names of a lock's other keys.
+    command("ACL SETUSER worker on >rose ~lockwright:* &* +@all");
+    let restricted = url.replace("://", "://worker:rose@");
+    assert_eq!(finding(&restricted).await?["status"], "ok");
+    command(&format!("RPUSH redisson_lock_queue:{{jobs}} {THREAD}"));
+    assert_eq!(finding(&restricted).await?["status"], "warning");
+
+    assert_eq!(finding(&cluster.url()).await?["status"], "ok");
+    let client = Client::connect(cluster.redisson_url()).await?;
+    let _guard = client.lock("a").await?;
+    assert_eq!(finding(&cluster.url()).await?["status"], "warning");
+    Ok(())
+}
+
 /// Retrying would take the hour that the URL allows.
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -189,6 +277,7 @@ async fn does_not_retry_a_refused_connection() -> Result {
     let schemes = [
         ("redis", "", true),
         ("redis-cluster", "", true),
+        ("redisson-cluster", "", true),
         ("redis-sentinel", "/group", true),
         ("postgres", "/db", cfg!(feature = "postgres")),
         ("mysql", "/db", cfg!(feature = "mysql")),

@@ -90,8 +90,16 @@ pub async fn invalid_input_is_refused(backend: &Backend) -> Result {
         "\u{1f512}",
         "é?\\",
     ];
-    let guards = try_join_all(unusual_names.map(|name| client.lock(name).lock())).await?;
-    for name in unusual_names {
+    let mut unusual_names = unusual_names.to_vec();
+    if backend.is_redisson_cluster() {
+        for name in ["a%7Bb}c", "{}"] {
+            let outcome = client.lock(name).await;
+            assert!(matches!(outcome, Err(LockError::Refused(_))), "{name:?}");
+            unusual_names.retain(|other| *other != name);
+        }
+    }
+    let guards = try_join_all(unusual_names.iter().map(|&name| client.lock(name).lock())).await?;
+    for &name in &unusual_names {
         assert!(client.lock(name).try_lock().await?.is_none(), "{name:?}");
         assert!(
             client

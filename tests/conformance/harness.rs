@@ -31,6 +31,7 @@ pub enum Deployment {
     Service(Service),
     Sentinel(Group),
     Cluster(Cluster),
+    RedissonCluster(Cluster),
     Redlock(Vec<Server>),
 }
 
@@ -40,6 +41,7 @@ impl Deployment {
             Self::Service(service) => service.url(),
             Self::Sentinel(group) => group.url(),
             Self::Cluster(cluster) => cluster.url(),
+            Self::RedissonCluster(cluster) => cluster.redisson_url(),
             Self::Redlock(servers) => {
                 let hosts: Vec<_> = servers
                     .iter()
@@ -125,6 +127,11 @@ impl Backend {
 
     pub fn is_redisson(&self) -> bool {
         self.url().starts_with("redisson")
+    }
+
+    /// Such a backend refuses a name whose braces are not a hash tag.
+    pub fn is_redisson_cluster(&self) -> bool {
+        self.url().starts_with("redisson-cluster")
     }
 
     pub async fn clients<const N: usize>(&self) -> [Client; N] {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lockwright::Owner;
+use lockwright::{LockError, Owner};
 
 use crate::Result;
 use crate::harness::{Backend, wait_until_no_locks};
@@ -55,7 +55,16 @@ fn similar_strings(seed: u64) -> BTreeSet<String> {
 
 pub async fn distinct_names_are_distinct_locks(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
-    let names = similar_strings(1);
+    let mut names = similar_strings(1);
+    if backend.is_redisson_cluster() {
+        let has_brace = |name: &String| name.contains(['{', '}']);
+        for name in names.iter().filter(|name| has_brace(name)) {
+            let outcome = one.lock(name).try_lock().await;
+            assert!(matches!(outcome, Err(LockError::Refused(_))), "{name:?}");
+        }
+        names.retain(|name| !has_brace(name));
+        names.extend(["{a}b", "b{a}", "{a}{b}", "}{a}"].map(String::from));
+    }
     let mut guards = Vec::new();
     // Longer names come first, in case a backend confuses a name with its prefix.
     for name in names.iter().rev() {

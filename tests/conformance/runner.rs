@@ -23,6 +23,8 @@ pub enum Setup {
     Sentinel,
     /// A shared Redis Cluster of three shards.
     Cluster,
+    /// The same with Redisson's keys.
+    RedissonCluster,
 }
 
 /// Runs cases on one backend.
@@ -58,6 +60,9 @@ impl Runner {
             Setup::Cluster => {
                 self.shared(name, || Deployment::Cluster(block_on(Cluster::start(3, 0))))
             }
+            Setup::RedissonCluster => self.shared(name, || {
+                Deployment::RedissonCluster(block_on(Cluster::start(3, 0)))
+            }),
         };
         let runtime = match self.setup {
             Setup::Memory => Builder::new_current_thread()

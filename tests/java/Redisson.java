@@ -1,19 +1,31 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.util.Arrays;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.locks.Lock;
 import org.redisson.api.RAtomicLong;
+import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
+import org.redisson.config.ShardedSubscriptionMode;
 
 /** Does with locks of Redisson what it is told: `THREAD VERB KIND NAME`. Answers `@THREAD ANSWER`. */
 public class Redisson {
     public static void main(String[] args) throws Exception {
         Config config = new Config();
-        config.useSingleServer().setAddress(args[0]);
+        String[] addresses = args[0].split(",");
+        switch (args.length > 2 ? args[2] : "single") {
+            case "single" -> config.useSingleServer().setAddress(addresses[0]);
+            case "sentinel" -> config.useSentinelServers().setMasterName("main").addSentinelAddress(addresses);
+            default -> config.useClusterServers()
+                    .setShardedSubscriptionMode(ShardedSubscriptionMode.valueOf(args[2]))
+                    .setScanInterval(500)
+                    .addNodeAddress(addresses);
+        }
         config.setLockWatchdogTimeout(Long.parseLong(args[1]));
         RedissonClient client = org.redisson.Redisson.create(config);
         Map<String, ExecutorService> threads = new HashMap<>();
@@ -31,6 +43,13 @@ public class Redisson {
         Lock lock = switch (order[2]) {
             case "lock" -> client.getLock(order[3]);
             case "fair" -> client.getFairLock(order[3]);
+            case "fenced" -> client.getFencedLock(order[3]);
+            case "spin" -> client.getSpinLock(order[3]);
+            case "non-reentrant" -> client.getNonReentrantLock(order[3]);
+            case "non-reentrant-fair" -> client.getNonReentrantFairLock(order[3]);
+            case "multi" -> client.getMultiLock(
+                    Arrays.stream(order[3].split(",")).map(client::getLock).toArray(RLock[]::new));
+            case "group" -> client.getMultiLock("group", List.of((Object[]) order[3].split(",")));
             case "read" -> client.getReadWriteLock(order[3]).readLock();
             default -> client.getReadWriteLock(order[3]).writeLock();
         };

@@ -3,6 +3,7 @@
 use lockwright::{Client, ConnectError};
 
 use crate::Result;
+use crate::clients::wait_for_waiters;
 use crate::harness::command;
 use crate::support::logs;
 use crate::support::server::{Server, free_port};
@@ -72,9 +73,17 @@ async fn announced_ip_addresses_are_verified_against_the_url_host() -> Result {
         &tls.server,
         &format!("CLUSTER ADDSLOTS {}", slots.join(" ")),
     );
-    let client = Client::connect(tls.url("rediss-cluster://localhost", "ca.pem")).await?;
-    client.lock("a").await?.unlock().await?;
-    assert_untrusted(tls.url("rediss-cluster://127.0.0.1", "ca.pem")).await;
+    for scheme in ["rediss-cluster", "redissons-cluster"] {
+        let url = |host| tls.url(&format!("{scheme}://{host}"), "ca.pem");
+        let client = Client::connect(url("localhost")).await?;
+        let guard = client.fair_lock("a").await?;
+        // In Redisson's format, a waiter opens a second connection.
+        let next = tokio::spawn(client.fair_lock("a").lock());
+        wait_for_waiters(&client, "a", 1).await;
+        guard.unlock().await?;
+        next.await??.unlock().await?;
+        assert_untrusted(url("127.0.0.1")).await;
+    }
     Ok(())
 }
 

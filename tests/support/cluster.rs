@@ -76,16 +76,16 @@ impl Cluster {
         loop {
             let keys = self
                 .ok(from, &format!("CLUSTER GETKEYSINSLOT {slot} 10"))
-                .strings()
-                .join(" ");
+                .strings();
             if keys.is_empty() {
                 break;
             }
             let port = self.nodes[to].port();
-            self.ok(
-                from,
-                &format!("MIGRATE 127.0.0.1 {port}  0 5000 REPLACE KEYS {keys}"),
-            );
+            let migrate = format!("MIGRATE 127.0.0.1 {port}  0 5000 REPLACE KEYS");
+            // A key can contain spaces.
+            let keys = keys.iter().map(String::as_str);
+            let command: Vec<_> = migrate.split(' ').chain(keys).collect();
+            self.nodes[from].connection().ok(&command);
         }
         let assign_slot = format!("CLUSTER SETSLOT {slot} NODE {}", self.id(to));
         self.ok(to, &assign_slot);
@@ -111,6 +111,20 @@ impl Cluster {
         self.nodes[node]
             .connection()
             .ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    pub fn slot_of(&self, key: &str) -> usize {
+        self.ok(0, &format!("CLUSTER KEYSLOT {key}")).int() as usize
+    }
+
+    /// Returns whether the servers have `SPUBLISH`, which Redis 6 lacks.
+    pub fn has_shard_channels(&self) -> bool {
+        let reply = self.nodes[0].connection().call(&["PUBSUB", "SHARDNUMSUB"]);
+        !matches!(reply, Reply::Error(_))
+    }
+
+    pub fn redisson_url(&self) -> String {
+        self.url().replace("redis-", "redisson-")
     }
 
     pub fn url(&self) -> String {

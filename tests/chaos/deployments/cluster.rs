@@ -8,15 +8,15 @@ use crate::workload::DIRECTED_LOCK;
 
 const SHARDS: usize = 3;
 
-struct RedisCluster {
-    cluster: Cluster,
+pub struct RedisCluster {
+    pub cluster: Cluster,
     /// The nodes of the shard that stores the directed lock.
     primary: usize,
     replica: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub enum Fault {
     /// Replication stops before the handoff. Then the primary crashes and is replaced.
     CrashPrimary,
     /// The replica takes over from a primary that keeps running.

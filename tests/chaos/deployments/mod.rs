@@ -14,6 +14,7 @@ mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redisson;
+mod redisson_cluster;
 mod redlock;
 mod sentinel;
 mod standalone;

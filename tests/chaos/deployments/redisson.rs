@@ -5,7 +5,7 @@ use super::sentinel::{Fault, Sentinel};
 use crate::schedule::Target;
 use crate::workload::Workload;
 
-struct Redisson(Sentinel);
+pub struct Redisson(Sentinel);
 
 impl Deployment for Redisson {
     type Fault = Fault;
