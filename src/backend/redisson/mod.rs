@@ -124,8 +124,16 @@ impl RedissonBackend {
     /// Returns whether the waiter's shard channels needed a subscription, and now have one.
     async fn subscribe_sharded(&self, channels: &WaiterChannels) -> Result<bool> {
         let node = self.router.connection_for(&channels.private)?;
+        let Some(wakeup) = self.subscriptions.next_wakeup(channels) else {
+            return Ok(false);
+        };
         let previous = self.subscriptions.sharded(channels);
-        let confirmed = sharded::subscribe(&node, channels.published_by_java(), previous).await?;
+        let confirmed = tokio::select! {
+            biased;
+            result = sharded::subscribe(&node, channels.published_by_java(), previous) => result?,
+            // A release must not wait for the second connection to open.
+            () = wakeup => None,
+        };
         if let Some(confirmation) = confirmed {
             self.subscriptions.confirm_sharded(channels, confirmation);
         }

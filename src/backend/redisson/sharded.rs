@@ -30,7 +30,7 @@ pub async fn subscribe(
     channels: &[String],
     previous: Option<Confirmation>,
 ) -> Result<Option<Confirmation>> {
-    // Waiting for a reconnect would keep the waiter from reacting to plain messages.
+    // A reconnect can take long, and the caller's deadline may pass meanwhile.
     let is_usable = |it: &Arc<Connection>| it.is_connected() || it.is_starting();
     let Some(connection) = node.sharded().filter(is_usable) else {
         return Ok(None);

@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::keys::WaiterChannels;
@@ -44,6 +46,7 @@ struct Channel {
 struct Waiter {
     lock: Arc<str>,
     ticket: Arc<str>,
+    woken: Arc<Notify>,
 }
 
 impl Subscriptions {
@@ -73,6 +76,7 @@ impl Subscriptions {
             generation: primary.generation(),
             channels: HashMap::new(),
         });
+        let woken = Arc::<Notify>::default();
         for name in channels.iter() {
             let channel = slot.channels.entry(name.to_owned()).or_default();
             channel.is_sharded |=
@@ -80,6 +84,7 @@ impl Subscriptions {
             channel.waiters.push(Waiter {
                 lock: request.lock.clone(),
                 ticket: request.ticket.clone(),
+                woken: woken.clone(),
             });
         }
     }
@@ -122,6 +127,13 @@ impl Subscriptions {
         });
     }
 
+    /// Returns a future that completes at the waiter's next message.
+    pub fn next_wakeup(&self, channels: &WaiterChannels) -> Option<OwnedNotified> {
+        self.with_channel(&channels.private, |channel| {
+            Some(channel.waiters.first()?.woken.clone().notified_owned())
+        })?
+    }
+
     /// Makes the waiters on a channel repeat their requests.
     pub fn wake(&self, name: &str) {
         self.with_channel(name, |channel| self.wake_waiters(channel));
@@ -133,6 +145,7 @@ impl Subscriptions {
                 lock: waiter.lock.clone(),
                 ticket: waiter.ticket.clone(),
             });
+            waiter.woken.notify_waiters();
         }
     }
 
