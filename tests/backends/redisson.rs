@@ -20,7 +20,7 @@ fn survives_faults_nightly() -> Result {
     run_fault_scenarios("redisson::survives_faults_nightly", Service::redisson)
 }
 
-/// Readers yield to a waiting writer, but must not yield to each other once it has timed out.
+/// Readers yield to a waiting writer, but must not yield to each other once it has given up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn readers_wait_only_for_writers() -> Result {
@@ -30,7 +30,7 @@ async fn readers_wait_only_for_writers() -> Result {
     let connect = async || Client::connect(server.url()).await;
     let (one, other, writer) = (connect().await?, connect().await?, connect().await?);
     let _read_guard = writer.rw_lock("a").read().await?;
-    let write_attempt = tokio::spawn(writer.rw_lock("a").write().try_lock_for(500 * MILLI));
+    let write_attempt = tokio::spawn(writer.rw_lock("a").write().lock());
     wait_for_waiters(&writer, "a", 1).await;
     let read = async |client: &Client| {
         for _ in 0..30 {
@@ -43,11 +43,16 @@ async fn readers_wait_only_for_writers() -> Result {
         sleep(100 * MILLI).await; // stagger the readers so that one is always waiting
         read(&other).await
     };
+    let give_up = async {
+        wait_for_waiters(&writer, "a", 3).await;
+        write_attempt.abort();
+        Ok(())
+    };
     with_timeout("the last read", async {
-        tokio::try_join!(read(&one), later)
+        tokio::try_join!(read(&one), later, give_up)
     })
     .await?;
-    assert!(write_attempt.await??.is_none());
+    assert!(write_attempt.await.is_err_and(|error| error.is_cancelled()));
     Ok(())
 }
 
