@@ -1,6 +1,7 @@
 //! Redisson's format on Redis Cluster. `redisson_java` has the tests against Java.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
@@ -91,8 +92,14 @@ async fn subscriptions_follow_a_slot_and_end_with_the_wait() -> Result {
     })
     .await;
     cluster.ok(1, "CLIENT KILL TYPE pubsub");
-    eventually("new subscriptions", || {
-        channels(&cluster, 1, "CHANNELS").len() == WAITERS
+    eventually("new subscriptions", || has_channels(&cluster, 1, WAITERS)).await;
+    for connection in cluster.nodes[1].clients() {
+        if connection.get("ssub").is_some_and(|count| count != "0") {
+            cluster.ok(1, &format!("CLIENT KILL ID {}", connection["id"]));
+        }
+    }
+    eventually("new shard subscriptions", || {
+        has_channels(&cluster, 1, WAITERS)
     })
     .await;
 
@@ -109,7 +116,7 @@ async fn subscriptions_follow_a_slot_and_end_with_the_wait() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn contended_locks_stay_exclusive_while_their_slot_moves() -> Result {
-    let cluster = Cluster::start(3, 0).await;
+    let cluster = Arc::new(Cluster::start(3, 0).await);
     let clients = try_join_all((0..3).map(|_| connect(&cluster))).await?;
     let (progress, sections) = (Progress::default(), [(); 2].map(tokio::sync::Mutex::new));
     let contend = async |client: &Client, index: usize| -> Result {
@@ -130,9 +137,9 @@ async fn contended_locks_stay_exclusive_while_their_slot_moves() -> Result {
             .iter()
             .flat_map(|it| [contend(it, 0), contend(it, 1)]);
         let migrate = async {
-            tokio::time::sleep(5 * MILLI).await;
-            cluster.move_slot(cluster.slot_of(TAG), from, (from + 1) % 3);
-            Ok(())
+            let cluster = cluster.clone();
+            let migrate = move || cluster.move_slot(cluster.slot_of(TAG), from, (from + 1) % 3);
+            Ok(tokio::task::spawn_blocking(migrate).await?)
         };
         let round = async { tokio::try_join!(try_join_all(tasks), migrate) };
         progress.watch(round).await?;
@@ -146,7 +153,8 @@ async fn contended_locks_stay_exclusive_while_their_slot_moves() -> Result {
 #[ignore = "needs Redis"]
 async fn holders_renew_while_their_keys_are_on_two_nodes() -> Result {
     let cluster = Cluster::start(3, 0).await;
-    let connect = async || Client::connect(cluster.redisson_url() + "?lease=9s").await;
+    let connect =
+        async || Client::connect(cluster.redisson_url() + "?lease=9s&unavailable_after=60s").await;
     let (one, other) = (connect().await?, connect().await?);
     let name = |suffix| format!("{TAG}{suffix}");
     let guards = [
@@ -171,6 +179,10 @@ async fn holders_renew_while_their_keys_are_on_two_nodes() -> Result {
         cluster.nodes[0].connection().ok(&migrate);
     }
 
+    // On the target, the readers of `hash-moved` look expired, and `lease-moved` has no hash.
+    let writers = ["hash-moved", "lease-moved"]
+        .map(|suffix| tokio::spawn(other.rw_lock(name(suffix)).write().lock()));
+
     let ttl = |key: &String| {
         let mut node = cluster.nodes[usize::from(is_moved(key))].connection();
         node.ok(&["ASKING"]);
@@ -188,10 +200,12 @@ async fn holders_renew_while_their_keys_are_on_two_nodes() -> Result {
     );
 
     cluster.move_slot(slot, 0, 1);
-    let writer = other.rw_lock(name("hash-moved")).write();
-    assert!(writer.try_lock_for(500 * MILLI).await?.is_none());
+    assert!(writers.iter().all(|writer| !writer.is_finished()));
     for guard in guards {
         guard.unlock().await?;
+    }
+    for writer in writers {
+        with_timeout("a writer", writer).await??.unlock().await?;
     }
     wait_until_no_locks(&one).await;
     Ok(())

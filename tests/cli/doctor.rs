@@ -258,7 +258,8 @@ async fn native_url_warns_about_redisson_locks() -> Result {
     // A user who cannot read the hash still sees the names of a lock's other keys.
     command("ACL SETUSER worker on >rose ~lockwright:* &* +@all");
     let restricted = url.replace("://", "://worker:rose@");
-    assert_eq!(finding(&restricted).await?["status"], "ok");
+    let partial = finding(&restricted).await?;
+    assert!(partial["text"].to_string().contains("missed"), "{partial}");
     command(&format!("RPUSH redisson_lock_queue:{{jobs}} {THREAD}"));
     assert_eq!(finding(&restricted).await?["status"], "warning");
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 use futures_util::future::try_join_all;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::config::{Address, ServerConfig};
@@ -29,6 +29,8 @@ const MIGRATION_MESSAGES: &[&str] = &[": ASK ", ": TRYAGAIN "];
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// Limits the refresh rate while a slot migrates and every request to it fails.
 const MAX_REFRESH_DELAY_MILLIS: u64 = 200;
+/// Each read that follows `ASK` opens a connection.
+const MAX_REDIRECTED_READS: usize = 8;
 
 type Nodes = BTreeMap<Address, Arc<Connection>>;
 /// The primary of each slot range, keyed by the range's last slot.
@@ -39,6 +41,7 @@ pub struct Cluster {
     map: Arc<Mutex<SlotMap>>,
     refresh_requested: Arc<Notify>,
     refresher: AbortHandle,
+    redirected_reads: Semaphore,
 }
 
 struct SlotMap {
@@ -75,6 +78,7 @@ impl Cluster {
             map,
             refresher: runtime::spawn(refresher.run(refresh_requested.clone())),
             refresh_requested,
+            redirected_reads: Semaphore::new(MAX_REDIRECTED_READS),
         }
     }
 
@@ -101,7 +105,10 @@ impl Cluster {
     /// Sends a command that reads only `key`, to the node that has the key.
     pub async fn read(&self, key: &str, command: &[&str]) -> Result<Vec<String>> {
         let result = match self.connection_for(key)?.send(command).await {
-            Err(error) => async { self.follow_ask(error).await?.send(command).await }.await,
+            Err(error) => {
+                let _permit = self.redirected_reads.acquire().await;
+                async { self.follow_ask(error).await?.send(command).await }.await
+            }
             reply => reply,
         };
         result.map_err(|error| self.on_error(error))

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::AbortHandle;
@@ -22,6 +22,7 @@ use super::scripts::{self, Route, ScriptCall};
 use super::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result, ServerInfo, Strings, codec};
 use crate::runtime;
+use crate::sync::MutexExt;
 use crate::telemetry::ConnectionLog;
 
 /// How often the server's role is checked, unless a probe comes first.
@@ -53,7 +54,7 @@ struct Socket {
     /// Serves [`Route::Bulk`]. It closes with this socket, so it never reads from a former primary.
     bulk: OnceLock<Connection>,
     /// Subscribes to shard channels, and also closes with this socket.
-    sharded: OnceLock<Arc<Connection>>,
+    sharded: Mutex<Option<Arc<Connection>>>,
     has_shard_channels: bool,
     listener: Listener,
 }
@@ -70,21 +71,16 @@ impl Socket {
         })
     }
 
-    fn sharded(&self) -> &Arc<Connection> {
-        self.sharded.get_or_init(|| {
-            let _context = self.runtime.enter();
-            let listener = self.listener.clone();
-            let forward_messages = Arc::new(move |event| {
-                if let ConnectionEvent::Message(_) = event {
-                    listener(event);
-                }
-            });
-            Arc::new(Connection::start(
-                self.config.clone(),
-                None,
-                forward_messages,
-            ))
-        })
+    fn open_sharded(&self) -> Arc<Connection> {
+        let _context = self.runtime.enter();
+        let (listener, was_lost) = (self.listener.clone(), AtomicBool::new(false));
+        // A reconnect makes waiters subscribe again. No hold depends on this connection.
+        let forward = Arc::new(move |event| match event {
+            ConnectionEvent::Disconnected => was_lost.store(true, SeqCst),
+            ConnectionEvent::Connected if !was_lost.load(SeqCst) => {}
+            event => listener(event),
+        });
+        Arc::new(Connection::start(self.config.clone(), None, forward))
     }
 }
 
@@ -248,7 +244,15 @@ impl Connection {
     /// Returns `None` while disconnected, or if the server has no shard channels.
     pub fn sharded(&self) -> Option<Arc<Self>> {
         let socket = self.state.borrow().clone().ok()?;
-        socket.has_shard_channels.then(|| socket.sharded().clone())
+        let mut sharded = socket.sharded.lock_unpoisoned();
+        let open = || sharded.get_or_insert_with(|| socket.open_sharded()).clone();
+        socket.has_shard_channels.then(open)
+    }
+
+    /// Like [`sharded`](Self::sharded), without opening a connection.
+    pub fn sharded_if_open(&self) -> Option<Arc<Self>> {
+        let socket = self.state.borrow().clone().ok()?;
+        socket.sharded.lock_unpoisoned().clone()
     }
 
     /// Returns the current socket, and waits briefly for one during a reconnect.
@@ -361,7 +365,7 @@ impl Supervisor {
             config: config.clone(),
             runtime: Handle::current(),
             bulk: OnceLock::new(),
-            sharded: OnceLock::new(),
+            sharded: Mutex::default(),
             has_shard_channels: established.has_shard_channels,
             listener: self.listener.clone(),
         };
@@ -425,6 +429,11 @@ impl Supervisor {
                 );
                 // The listener has seen a disconnect, and expects a new socket.
                 raw.reset_subscriptions();
+                socket.sharded.lock_unpoisoned().take();
+                if raw.has_shard_subscriptions() {
+                    // They cannot be cancelled in one command, so start over.
+                    return timed_out;
+                }
                 self.publish_socket(socket);
                 self.probe_requested.notify_one();
                 continue;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ pub struct RawConnection {
     round_trip: Mutex<Duration>,
     /// The subscriptions made after connecting.
     added_channels: Mutex<BTreeSet<String>>,
+    has_shard_subscriptions: AtomicBool,
     last_reply_at: Mutex<Instant>,
     last_wait: tokio::sync::Mutex<WaitResult>,
 }
@@ -74,6 +76,7 @@ impl RawConnection {
             response_timeout: config.response_timeout,
             round_trip: Mutex::default(),
             added_channels: Mutex::default(),
+            has_shard_subscriptions: AtomicBool::new(false),
             last_reply_at: Mutex::new(now),
             last_wait: tokio::sync::Mutex::new(WaitResult {
                 sent_at: now,
@@ -111,7 +114,15 @@ impl RawConnection {
         Ok(reply)
     }
 
+    /// Returns whether this socket has ever sent `SSUBSCRIBE`.
+    pub fn has_shard_subscriptions(&self) -> bool {
+        self.has_shard_subscriptions.load(Relaxed)
+    }
+
     fn track_subscriptions(&self, command: &Strings) {
+        if command.get(0) == Some("SSUBSCRIBE") {
+            self.has_shard_subscriptions.store(true, Relaxed);
+        }
         if let Some(name @ ("SUBSCRIBE" | "UNSUBSCRIBE")) = command.get(0) {
             let mut added = self.added_channels.lock_unpoisoned();
             for channel in command.iter().skip(1) {

@@ -19,6 +19,7 @@ mod subscriptions;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use tokio::sync::futures::OwnedNotified;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use self::acl::with_redisson_rules;
@@ -95,10 +96,13 @@ impl RedissonBackend {
         let primary = || self.router.connection_for(&channels.private);
         let is_waiting = self.subscriptions.contains(&primary()?, &channels);
         let operation = if is_waiting { "wait" } else { "acquire" };
+        let next_wakeup = || self.subscriptions.next_wakeup(&channels);
+        let mut wakeup = next_wakeup();
         let mut reply = self.run(operation, request).await?;
         if reply == Reply::Busy {
             let node = primary()?;
             self.subscriptions.add(&node, request, &channels);
+            wakeup = next_wakeup();
             let subscribe: Vec<_> = ["SUBSCRIBE"].into_iter().chain(channels.iter()).collect();
             // Pipelined in this order, so a release is either seen by the script or delivered.
             let (subscribed, queued) = tokio::join!(
@@ -110,7 +114,8 @@ impl RedissonBackend {
         }
         if self.is_cluster()
             && matches!(reply, Reply::Queued { .. })
-            && Box::pin(self.subscribe_sharded(&channels)).await?
+            && let Some(wakeup) = wakeup
+            && Box::pin(self.subscribe_sharded(&channels, wakeup)).await?
         {
             // That subscription has its own connection, so Java may have released before it began.
             reply = self.run("queue", request).await?;
@@ -122,11 +127,12 @@ impl RedissonBackend {
     }
 
     /// Returns whether the waiter's shard channels needed a subscription, and now have one.
-    async fn subscribe_sharded(&self, channels: &WaiterChannels) -> Result<bool> {
+    async fn subscribe_sharded(
+        &self,
+        channels: &WaiterChannels,
+        wakeup: OwnedNotified,
+    ) -> Result<bool> {
         let node = self.router.connection_for(&channels.private)?;
-        let Some(wakeup) = self.subscriptions.next_wakeup(channels) else {
-            return Ok(false);
-        };
         let previous = self.subscriptions.sharded(channels);
         let confirmed = tokio::select! {
             biased;

@@ -51,7 +51,7 @@ pub async fn subscribe(
 
 /// Sends the command before it returns, so that it cannot cancel a later subscription.
 pub fn unsubscribe(node: &Connection, channel: &str) {
-    if let Some(connection) = node.sharded().filter(|it| it.is_connected()) {
+    if let Some(connection) = node.sharded_if_open().filter(|it| it.is_connected()) {
         let channel = channel.to_owned();
         runtime::send_now(async move { connection.send(&["SUNSUBSCRIBE", &channel]).await });
     }

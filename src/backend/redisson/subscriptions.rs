@@ -179,11 +179,7 @@ impl Subscriptions {
             // Only the oldest waiter rechecks. The new primary takes the others for crashed until
             // they subscribe there.
             slot.channels.values().for_each(|it| self.wake_waiters(it));
-        } else if slot.generation != primary.generation() {
-            // The reconnect wakes all waiters. The sharded connection survives a mere timeout.
-            let sharded = slot.channels.iter().filter(|(_, it)| it.is_sharded);
-            sharded.for_each(|(name, _)| slot.unsubscribe_sharded(name));
-        } else {
+        } else if slot.generation == primary.generation() {
             return;
         }
         by_slot.remove(&number);

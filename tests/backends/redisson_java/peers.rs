@@ -155,11 +155,13 @@ impl Peers {
             assert!(self.lock(wanted, name).try_lock().await?.is_none());
             let started = Instant::now();
             let waiter = self.rust_waiter(wanted, name).await;
-            self.expect(&format!("one unlock {held} {name}"), "unlocked")
-                .await;
+            // Java's reply can be late, because it waits for replicas after the release.
+            self.java.send(&format!("one unlock {held} {name}"));
             let guard = with_timeout("the lock", waiter).await??;
             let waited = started.elapsed();
+            assert_eq!(self.java.wait_for("one").await, "unlocked");
             guard.unlock().await?;
+            eprintln!("{name}: waited {waited:?}");
             if waited < BEFORE_RECHECK {
                 return Ok(());
             }

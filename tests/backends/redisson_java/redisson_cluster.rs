@@ -41,7 +41,11 @@ async fn assert_shares_locks(mode: &str) -> Result {
     // Rust subscribes in both ways, and Java in one.
     let is_sharded = mode == "AUTO" && cluster.has_shard_channels();
     let plain_count = if is_sharded { 3 } else { 6 };
-    assert_eq!(channels(&cluster, 0, "CHANNELS").len(), plain_count);
+    eventually("the plain subscriptions", || {
+        let plain = (0..=REPLICA).flat_map(|node| channels(&cluster, node, "CHANNELS"));
+        plain.filter(|channel| channel.contains(&name)).count() == plain_count
+    })
+    .await;
     peers.assert_fifo_order(queue).await?;
 
     let migrate = async |_: &mut Peers| cluster.move_slot(cluster.slot_of(TAG), 0, 1);
