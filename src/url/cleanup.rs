@@ -60,7 +60,7 @@ fn unquote(mut text: &str) -> &str {
 
 /// Returns the part of the trailing `whitespace` that belongs to the URL's last value.
 ///
-/// Version 0.1.0 trims nothing. Where its clients can connect with such a URL, trimming would
+/// Released clients may trim nothing. Where they can connect with such a URL, trimming would
 /// select other locks or credentials than theirs.
 fn significant_whitespace<'a>(kind: BackendKind, url: &str, whitespace: &'a str) -> &'a str {
     let last_option = url

@@ -53,7 +53,7 @@ impl<T> Cache<T> {
     }
 
     /// Sets the lease of the cache's locks, which bounds how long a crashed reader blocks writers.
-    /// See [`Lock::lease`]. Writers of an earlier release wait for up to ten minutes.
+    /// See [`Lock::lease`].
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);
