@@ -21,11 +21,13 @@ struct Section {
     start: Instant,
     end: Instant,
     token: i64,
+    client: usize,
 }
 
 /// Acquires a lock repeatedly until `stop` is set, recording each critical section.
 async fn record_sections(
     client: Client,
+    id: usize,
     stop: Arc<AtomicBool>,
     history: Arc<Mutex<Vec<Section>>>,
 ) -> Result {
@@ -37,6 +39,7 @@ async fn record_sections(
             start,
             end: Instant::now(),
             token: guard.token(),
+            client: id,
         });
         let _ = guard.unlock().await;
     }
@@ -61,6 +64,7 @@ async fn locks_survive_failover() -> Result {
     let tasks = (0..6).map(|n| {
         tokio::spawn(record_sections(
             busy[n % 2].clone(),
+            n % 2,
             stop.clone(),
             Arc::clone(&history),
         ))
@@ -132,7 +136,18 @@ async fn locks_survive_failover() -> Result {
     for pair in history.windows(2) {
         let overlap = pair[0].end.saturating_duration_since(pair[1].start);
         assert!(overlap < SECOND, "{overlap:?}");
-        assert!(pair[0].token < pair[1].token || !overlap.is_zero());
+    }
+    // While two clients hold the lock, their sections can also alternate without overlapping. The
+    // deposed client then has the lower token, for no longer than sections may overlap.
+    for (index, section) in history.iter().enumerate() {
+        let fenced_by = history[..index]
+            .iter()
+            .filter(|it| it.token >= section.token);
+        for earlier in fenced_by {
+            assert!(earlier.token > section.token && earlier.client != section.client);
+            let stale_for = section.start - earlier.start;
+            assert!(stale_for < SECOND, "{stale_for:?}");
+        }
     }
     Ok(())
 }
