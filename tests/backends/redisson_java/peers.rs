@@ -16,8 +16,8 @@ use crate::{MILLI, Result};
 /// Java retries only when the holder's lease ends, so with this one it depends on messages.
 const LEASE: Duration = Duration::from_secs(600);
 
-/// A Rust waiter's first recheck is later than this.
-const BEFORE_RECHECK: Duration = Duration::from_millis(1200);
+/// A Rust waiter's first recheck is later than this, and so is the timeout of a subscription.
+const BEFORE_RECHECK: Duration = Duration::from_millis(900);
 
 /// The pairs of kinds that exclude each other.
 const CONFLICTS: [[&str; 2]; 5] = [

@@ -121,6 +121,13 @@ impl Driver {
             "SUBSCRIBE" => Box::pin(connection.subscribe(channels())).await?,
             "PSUBSCRIBE" => Box::pin(connection.psubscribe(channels())).await?,
             "UNSUBSCRIBE" => Box::pin(connection.unsubscribe(channels())).await?,
+            // The crate discards this confirmation, so the reply to a `HELLO` takes its place.
+            "SUNSUBSCRIBE" => {
+                let mut pipeline = ::redis::pipe();
+                pipeline.cmd("SUNSUBSCRIBE").arg(channels());
+                pipeline.cmd("HELLO").arg(3);
+                Box::pin(connection.send_packed_commands(&pipeline, 0, 1)).await?;
+            }
             _ => {
                 let mut packed = Cmd::with_capacity(command.len(), command.concat().len());
                 for argument in command.iter() {
