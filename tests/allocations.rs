@@ -85,7 +85,7 @@ fn many_tasks_that_drop_their_guards() {
     assert_allocations(256, Ending::Drop, [15.5, 18.5]);
 }
 
-/// The name, the call path's frame, the `Held` and the boxed work.
+/// The name, the call path's frame, the `Held` and the boxed work. `metrics` adds a label list.
 #[test]
 fn reentry() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
@@ -96,5 +96,6 @@ fn reentry() {
         reenter();
         anyhow::Ok(allocation_counter::measure(reenter))
     });
-    assert_eq!(counted.unwrap().count_total, 4);
+    let expected = if cfg!(feature = "metrics") { 5 } else { 4 };
+    assert_eq!(counted.unwrap().count_total, expected);
 }
