@@ -14,7 +14,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, timeout};
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
+use crate::clients::{connect_patiently, wait_for_waiters};
 use crate::harness::browser::Browser;
 use crate::harness::http::{JSON, request};
 use crate::harness::{Fixture, PROGRAM, Running, closed_port};
@@ -156,7 +156,8 @@ async fn distinguishes_clients_with_the_same_name() -> Result {
 #[ignore = "needs ZooKeeper"]
 async fn releases_a_lock_on_a_backend_without_leases() -> Result {
     let server = crate::support::service::Service::zookeeper();
-    let client = Client::connect(server.url()).name("report").await?;
+    // A new JVM is slow to answer beside a browser that is starting.
+    let client = connect_patiently(Client::connect(server.url()).name("report")).await;
     let guard = client.lock("export").await?;
     let dashboard = Dashboard::start(&server.url()).await?;
     let browser = dashboard.open("/#/export").await?;
@@ -176,7 +177,8 @@ async fn releases_a_lock_on_a_backend_without_leases() -> Result {
 async fn scans_and_renders_many_locks_incrementally() -> Result {
     let server = Server::start();
     let dashboard = Dashboard::start(&server.url()).await?;
-    let client = Client::connect(server.url()).await?;
+    // Renewals would compete with the browser, and count as script calls.
+    let client = Client::connect(server.url() + "?lease=1h").await?;
     let acquire_batch = |batch| {
         client
             .lock_all((0..100).map(|n| format!("cart:{batch}:{n}")))

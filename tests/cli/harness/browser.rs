@@ -68,7 +68,14 @@ impl Browser {
     pub async fn wait_for(&self, selector: &str, text: &str) -> Result {
         // A page can take several polls of many locks to show the text.
         within(Duration::from_secs(120), async {
+            let mut shown = Value::Null;
             while !self.has_text(selector, text).await? {
+                let query = format!("document.querySelector({selector:?})?.textContent");
+                let current = self.evaluate(&query).await?;
+                if current != shown {
+                    println!("waiting for {text:?} in {current}");
+                    shown = current;
+                }
                 sleep(50 * MILLI).await;
             }
             Ok(())
