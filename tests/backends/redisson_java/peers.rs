@@ -206,16 +206,31 @@ impl Peers {
     }
 
     /// Waits until Java has found the new server of a lock that Rust holds.
+    ///
+    /// Its commands follow a redirect, but its shard subscriptions do not, so it must also have
+    /// refreshed its slot map. The second direct probe follows the end of that refresh.
     pub async fn wait_until_java_is_excluded(&mut self, kind: &str, name: &str) {
-        for _ in 0..100 {
+        let mut direct_probes = 0;
+        for _ in 0..200 {
+            let redirects = self.redirect_counts();
             let reply = self.request(&format!("probe try {kind} {name}")).await;
             assert_ne!(reply, "true", "the lock has two holders");
-            if reply == "false" {
+            direct_probes += u32::from(reply == "false" && self.redirect_counts() == redirects);
+            if direct_probes == 2 {
                 return;
             }
             sleep(200 * MILLI).await;
         }
         panic!("Java did not reach the new server");
+    }
+
+    fn redirect_counts(&self) -> Vec<Option<String>> {
+        let count = |&port| {
+            let stats = Connection::to(port).ok(&["INFO", "errorstats"]).text();
+            let line = stats.lines().find(|it| it.starts_with("errorstat_MOVED"));
+            line.map(str::to_owned)
+        };
+        self.ports.iter().map(count).collect()
     }
 
     /// Checks the Java locks that have no Rust counterpart of their own.
