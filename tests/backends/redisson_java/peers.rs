@@ -44,20 +44,34 @@ pub struct Queue {
     waiters: Vec<(&'static str, Waiter)>,
 }
 
+async fn start_java(addresses: &[String], topology: &str) -> Worker {
+    let lease = LEASE.as_millis().to_string();
+    let mut java = Worker::java("Redisson", &[&addresses.join(","), &lease, topology]);
+    java.wait_for_jvm().await;
+    java
+}
+
 impl Peers {
     /// `topology` is `sentinel`, or the `ShardedSubscriptionMode` for a cluster.
     pub async fn start(url: &str, topology: &str, ports: Vec<u16>) -> Result<Self> {
         let hosts = url.split('/').nth(2).expect("a host").split(',');
         let addresses: Vec<_> = hosts.map(|host| format!("redis://{host}")).collect();
-        let lease = LEASE.as_millis().to_string();
-        let mut java = Worker::java("Redisson", &[&addresses.join(","), &lease, topology]);
-        java.wait_for_jvm().await;
+        let java = start_java(&addresses, topology).await;
         let url = format!("{url}?unavailable_after=60s");
         Ok(Self {
             client: Client::connect(url).lease(LEASE).await?,
             java,
             ports,
         })
+    }
+
+    /// Replaces the Java process, which must hold no locks.
+    pub async fn restart_java(&mut self, topology: &str) {
+        self.java.kill();
+        // A promoted replica is last, and knows the current slot map.
+        let ports = self.ports.iter().rev();
+        let addresses: Vec<_> = ports.map(|it| format!("redis://127.0.0.1:{it}")).collect();
+        self.java = start_java(&addresses, topology).await;
     }
 
     /// Sends `<thread> <verb> <kind> <name>`, and returns the reply.

@@ -51,14 +51,15 @@ async fn assert_shares_locks(mode: &str) -> Result {
     let migrate = async |_: &mut Peers| cluster.move_slot(cluster.slot_of(TAG), 0, 1);
     if is_sharded {
         assert_survives_lost_subscriptions(&mut peers, migrate).await?;
+        assert_orders_a_new_process(&mut peers, "migrated").await?;
     } else {
         let queue = peers.queue(&format!("{TAG}migrating")).await?;
         assert_survives(&mut peers, "migration", migrate).await?;
         peers.assert_fifo_order(queue).await?;
     }
+    (peers.assert_handoffs(&format!("{TAG}after-migration"))).await?;
 
-    let queue = peers.queue(&format!("{TAG}failing")).await?;
-    assert_survives(&mut peers, "failover", async |peers| {
+    let fail_over = async |peers: &mut Peers| {
         // A replica that has not learned of the migration would not take the slot over.
         eventually("the replica's slot map", || {
             let nodes = cluster.ok(REPLICA, "CLUSTER NODES").text();
@@ -72,9 +73,16 @@ async fn assert_shares_locks(mode: &str) -> Result {
         cluster.nodes[1].kill();
         peers.ports.remove(1);
         cluster.ok(REPLICA, "CLUSTER FAILOVER TAKEOVER");
-    })
-    .await?;
-    peers.assert_fifo_order(queue).await?;
+    };
+    if is_sharded {
+        assert_survives(&mut peers, "failover", fail_over).await?;
+        assert_orders_a_new_process(&mut peers, "failed").await?;
+    } else {
+        let queue = peers.queue(&format!("{TAG}failing")).await?;
+        assert_survives(&mut peers, "failover", fail_over).await?;
+        peers.assert_fifo_order(queue).await?;
+    }
+    (peers.assert_handoffs(&format!("{TAG}after-failover"))).await?;
 
     // An operator frees the lock of a crashed Java process, whose fair waiter is then skipped.
     let (held, awaited) = (format!("{TAG}held"), format!("{TAG}awaited"));
@@ -98,7 +106,7 @@ async fn assert_shares_locks(mode: &str) -> Result {
     Ok(())
 }
 
-/// Asserts that holds and messages outlast a change of the primary for [`TAG`].
+/// Asserts that holds and a Rust waiter's subscriptions outlast a change of the primary for [`TAG`].
 async fn assert_survives(
     peers: &mut Peers,
     what: &str,
@@ -119,8 +127,15 @@ async fn assert_survives(
     peers
         .expect(&format!("one unlock lock {theirs}"), "unlocked")
         .await;
-    with_timeout("the lock", waiter).await??.unlock().await?;
-    peers.assert_handoffs(&format!("{TAG}after-{what}")).await
+    Ok(with_timeout("the lock", waiter).await??.unlock().await?)
+}
+
+/// After a change of the primary, Redisson can believe in a shard subscription that no server has.
+/// So only the Rust client lives through the change.
+async fn assert_orders_a_new_process(peers: &mut Peers, what: &str) -> Result {
+    peers.restart_java("AUTO").await;
+    let queue = peers.queue(&format!("{TAG}{what}")).await?;
+    peers.assert_fifo_order(queue).await
 }
 
 /// Redisson does not restore the shard subscriptions that a migration ends. Such a waiter retries
@@ -143,7 +158,5 @@ async fn assert_survives_lost_subscriptions(
     with_timeout("the Rust waiter", next).await??;
     assert_eq!(peers.java.wait_for("deaf").await, "locked");
     assert_eq!(peers.java.wait_for("deaf").await, "unlocked");
-
-    let queue = peers.queue(&format!("{TAG}migrated")).await?;
-    peers.assert_fifo_order(queue).await
+    Ok(())
 }
