@@ -1,5 +1,5 @@
-//! Checks the Markdown files: links resolve, also in the packaged crate, and Rust code is
-//! compiled as doctests.
+//! Checks the Markdown files: links resolve, also in the packaged crate, Rust code is compiled as
+//! doctests, and history stays on its own pages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -111,6 +111,34 @@ fn packaged_pages_link_only_to_packaged_files() {
     assert_links_lead_to(&pages, |target| {
         packaged.iter().any(|file| file.starts_with(target))
     });
+}
+
+/// Returns whether a word is an abbreviated or full commit hash, or the version before this one.
+fn names_an_earlier_build(word: &str) -> bool {
+    let is_hash = matches!(word.len(), 7 | 40)
+        && word.chars().all(|c| c.is_ascii_hexdigit())
+        && word.chars().any(|c| c.is_ascii_digit())
+        && word.chars().any(|c| c.is_ascii_lowercase());
+    (is_hash && word != "ed25519") || word == "0.1.0"
+}
+
+#[test]
+fn only_upgrade_notes_name_earlier_builds() {
+    for page in all_pages() {
+        let text = read(&page);
+        let mut builds: Vec<_> = text
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '.')
+            .map(|word| word.trim_matches('.'))
+            .collect();
+        builds.retain(|word| names_an_earlier_build(word));
+        let is_history = page.ends_with("upgrading.md") || page.ends_with("CHANGELOG.md");
+        assert_eq!(
+            !builds.is_empty(),
+            is_history,
+            "{}: {builds:?}",
+            page.display()
+        );
+    }
 }
 
 #[test]
