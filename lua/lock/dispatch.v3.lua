@@ -15,6 +15,7 @@ local OPERATIONS = {
   release = release,
   ['end'] = revoke,
   transfer = transfer,
+  prepare = prepare_resize,
   resize = resize,
   size = read_size,
 }

@@ -1,11 +1,12 @@
-//! Exclusive re-entry, `Assign` and `Detach` on every backend that supports them. The SQL backends
+//! Exclusive re-entry, `Assign`, `Detach` and `Resize` on every backend that supports them. The SQL backends
 //! run with no more than the documented privileges.
 
 use std::time::Duration;
 
 use super::{BackendKind, BackendOptions};
 use crate::protocol::Operation::{
-    self, Acquire, Assign, Detach, Keep, Reenter, Release, Renew, Resize, Transfer, TryAcquire,
+    self, Acquire, Assign, Detach, Keep, PrepareResize, ReadSize, Reenter, Release, Renew, Resize,
+    Transfer, TryAcquire,
 };
 use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request};
 #[cfg(feature = "network")]
@@ -108,6 +109,18 @@ impl Clients {
         );
     }
 
+    async fn prepare_resize(&self, lock: &str, limit: u32, permits: u32) -> Request {
+        let request = request(lock, 0, Kind::Semaphore { limit }, None);
+        let Reply::Number(number) = self.call(PrepareResize, &request).await else {
+            panic!("no number for {request:?}");
+        };
+        Request {
+            ticket: format!("{}:{number}", CLIENTS[0]).into(),
+            permits,
+            ..request
+        }
+    }
+
     fn supports(&self, feature: Feature) -> bool {
         self.handles[0].backend.capabilities().supports(feature)
     }
@@ -130,6 +143,10 @@ async fn assert_rules(url: &str) {
         assert_a_waiter_reenters_an_assigned_hold(&clients).await;
         assert_only_a_sole_hold_detaches(&clients).await;
         assert_resize_needs_the_same_limit(&clients).await;
+    }
+    // Memory has no delayed requests.
+    if !clients.is_redlock && !url.starts_with("memory:") {
+        assert_a_delayed_resize_is_refused(&clients).await;
     }
 }
 
@@ -222,12 +239,36 @@ async fn assert_a_waiter_reenters_an_assigned_hold(clients: &Clients) {
 }
 
 async fn assert_resize_needs_the_same_limit(clients: &Clients) {
-    let resize = |limit| request("resize", 0, Kind::Semaphore { limit }, None);
-    assert_eq!(clients.call(Resize, &resize(3)).await, Reply::Size(1));
-    assert_eq!(
-        clients.call(Resize, &resize(4)).await,
-        Reply::LimitMismatch(3)
-    );
+    let first = clients.prepare_resize("resize", 3, 1).await;
+    assert_eq!(clients.call(Resize, &first).await, Reply::Size(1));
+    let stray = clients.prepare_resize("resize", 4, 1).await;
+    assert_eq!(clients.call(Resize, &stray).await, Reply::LimitMismatch(3));
+}
+
+async fn assert_a_delayed_resize_is_refused(clients: &Clients) {
+    for (late, later) in [(0, 3), (0, 2), (5, 3), (3, 0)] {
+        let lock = format!(r"it's \ {late} {later}");
+        let in_flight = clients.prepare_resize(&lock, 3, late).await;
+        let repeated = clients.prepare_resize(&lock, 3, late).await;
+        assert_eq!(clients.call(Resize, &repeated).await, Reply::Size(late));
+        let last = clients.prepare_resize(&lock, 3, later).await;
+        for _retry in 0..2 {
+            assert_eq!(clients.call(Resize, &last).await, Reply::Size(later));
+        }
+        for delayed in [in_flight, repeated] {
+            assert_eq!(clients.call(Resize, &delayed).await, Reply::Busy, "{lock}");
+            assert_eq!(clients.call(ReadSize, &last).await, Reply::Size(later));
+        }
+    }
+
+    // As if the server's clock had moved back by a day.
+    let mut ahead = clients.prepare_resize("clock", 3, 0).await;
+    let number = ahead.number() + 86_400_000_000;
+    ahead.ticket = format!("{}:{number}", CLIENTS[1]).into();
+    assert_eq!(clients.call(Resize, &ahead).await, Reply::Size(0));
+    let next = clients.prepare_resize("clock", 3, 2).await;
+    assert_eq!(next.number(), number + 1);
+    assert_eq!(clients.call(Resize, &next).await, Reply::Size(2));
 }
 
 async fn assert_only_a_sole_hold_detaches(clients: &Clients) {

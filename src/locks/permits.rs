@@ -59,7 +59,7 @@ impl Lock {
     pub async fn size(&self) -> Result<u32, LockError> {
         let request = self.semaphore_request("size")?;
         if self.session().capabilities().supports(Feature::Resize) {
-            self.request_size(Operation::ReadSize, &request).await
+            size_in(self.send(Operation::ReadSize, &request).await?, &request)
         } else {
             Ok(request.limit)
         }
@@ -81,6 +81,11 @@ impl Lock {
     /// semaphore is held or resized under another declared size, or the
     /// backend is not Redis, PostgreSQL, MySQL or memory. After any other error, it is safe to retry.
     ///
+    /// # Cancel safety
+    ///
+    /// A call that is cancelled or returns [`LockError::Unavailable`] may still take effect, but it
+    /// never undoes a resize that was called afterwards.
+    ///
     /// # Examples
     ///
     /// ```
@@ -96,7 +101,7 @@ impl Lock {
     /// ```
     #[doc(alias = "add_permits", alias = "setPermits", alias = "pause")]
     pub async fn resize(&self, permits: u32) -> Result<(), LockError> {
-        let request = Request {
+        let mut request = Request {
             permits,
             ..self.semaphore_request("resize")?
         };
@@ -104,9 +109,17 @@ impl Lock {
             validate::semaphore_size(permits)?;
         }
         self.session().capabilities().require(Feature::Resize)?;
-        self.request_size(Operation::Resize, &request)
-            .await
-            .map(drop)
+        loop {
+            request.ticket = match self.send(Operation::PrepareResize, &request).await? {
+                Reply::Number(number) => self.size_ticket(number).into(),
+                other => return Err(unexpected(other)),
+            };
+            match self.send(Operation::Resize, &request).await? {
+                // A concurrent resize has overtaken this one.
+                Reply::Busy => {}
+                reply => return size_in(reply, &request).map(drop),
+            }
+        }
     }
 
     fn semaphore_request(&self, method: &str) -> Result<Request, LockError> {
@@ -115,31 +128,21 @@ impl Lock {
         let Kind::Semaphore { limit } = self.options.kind else {
             return Err(not_a_semaphore(method, name));
         };
-        let ticket = format!("{}:0", self.session().config.client_id);
         Ok(Request {
             limit,
-            ..Request::for_ticket(name, &ticket)
+            ..Request::for_ticket(name, &self.size_ticket(0))
         })
     }
 
-    async fn request_size(
-        &self,
-        operation: Operation,
-        request: &Request,
-    ) -> Result<u32, LockError> {
-        match self
-            .session()
+    fn size_ticket(&self, number: u64) -> String {
+        format!("{}:{number}", self.session().config.client_id)
+    }
+
+    async fn send(&self, operation: Operation, request: &Request) -> Result<Reply, LockError> {
+        let session = self.session();
+        Ok(session
             .with_retry(|backend| backend.call(operation, request))
-            .await?
-        {
-            Reply::Size(size) => Ok(size),
-            Reply::LimitMismatch(limit) => Err(LockError::limit_mismatch(
-                &request.lock,
-                request.limit,
-                limit,
-            )),
-            other => Err(codec::unexpected_reply(&format!("{other:?}")).into()),
-        }
+            .await?)
     }
 
     async fn held_locks(&self, name: &str) -> Result<Vec<LockInfo>, LockError> {
@@ -192,6 +195,22 @@ impl Guard {
         let ticket = self.parts[0].view().pin_ticket();
         Hold::shrink(self.session(), &ticket, held - count).await
     }
+}
+
+fn size_in(reply: Reply, request: &Request) -> Result<u32, LockError> {
+    match reply {
+        Reply::Size(size) => Ok(size),
+        Reply::LimitMismatch(limit) => Err(LockError::limit_mismatch(
+            &request.lock,
+            request.limit,
+            limit,
+        )),
+        other => Err(unexpected(other)),
+    }
+}
+
+fn unexpected(reply: Reply) -> LockError {
+    codec::unexpected_reply(&format!("{reply:?}")).into()
 }
 
 fn not_a_semaphore(method: &str, name: &str) -> LockError {

@@ -27,7 +27,7 @@ pub enum Feature {
     IndependentRwLocks,
     /// `Operation::Detach` and `Operation::Transfer`.
     Transfer,
-    /// `Operation::Resize` and `Operation::ReadSize`.
+    /// `Operation::PrepareResize`, `Operation::Resize` and `Operation::ReadSize`.
     Resize,
     /// `Backend::delete_fenced`.
     FencedDelete,

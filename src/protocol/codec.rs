@@ -64,6 +64,7 @@ fn parse_reply(text: &str, lease: Duration) -> Option<Reply> {
                 position: position.parse().ok()?,
             },
             ("limit", limit) => Reply::LimitMismatch(limit.parse().ok()?),
+            ("number", number) => Reply::Number(number.parse().ok()?),
             ("size", size) => Reply::Size(size.parse().ok()?),
             _ => return None,
         },

@@ -36,7 +36,7 @@ pub use reply::{Event, Grant, Reply};
 pub use request::{Kind, Operation, Request, TokenHint};
 #[allow(unused_imports, reason = "only the Redis backends need it")]
 pub use strings::Strings;
-pub use ticket_id::{MAX_LABEL_BYTES, PAUSE_TICKET, TicketAlphabet, TicketTags};
+pub use ticket_id::{MAX_LABEL_BYTES, PAUSE_TICKET, TicketAlphabet, TicketTags, ticket_number};
 
 /// The longest initial lease of a lock that the backend hands off to a waiter.
 ///

@@ -19,6 +19,8 @@ pub enum Reply {
     LimitMismatch(u32),
     /// A semaphore's current size. In reply to an acquire, the request has become too large for it.
     Size(u32),
+    /// The number for the ticket of a resize.
+    Number(u64),
     /// The ticket does not hold the lock.
     NotHeld,
     /// The ticket held the lock until this request released it.

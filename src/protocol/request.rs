@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ALL_PERMITS, HANDOFF_LEASE};
+use super::{ALL_PERMITS, HANDOFF_LEASE, ticket_number};
 
 /// The lock primitive that a request belongs to.
 ///
@@ -121,6 +121,12 @@ impl Request {
         self.owner.as_deref().unwrap_or(&self.ticket)
     }
 
+    /// Returns the ticket's sequence number, or zero if it has none.
+    #[allow(dead_code, reason = "only the SQL backends need it")]
+    pub fn number(&self) -> u64 {
+        ticket_number(&self.ticket).unwrap_or_default()
+    }
+
     /// Returns the ticket that [`Operation::Keep`] moves the hold to. It belongs to no client, so a
     /// delayed renewal cannot shorten it and its expiry is not mistaken for a crash.
     pub fn kept_ticket(&self) -> Arc<str> {
@@ -164,9 +170,13 @@ pub enum Operation {
     Revoke,
     /// Moves the hold of the ticket in `owner` to this ticket, with at most `permits` permits.
     Transfer,
-    /// Makes `permits` the size of the semaphore that clients declare with `limit`. Replies
-    /// `LimitMismatch` if it is resized, or else held, under another limit. Zero is stored as a
-    /// hold of [`PAUSE_TICKET`](super::PAUSE_TICKET).
+    /// Replies with the number for the ticket of a `Resize`: the server's time in microseconds, or
+    /// more if needed to exceed that of the last `Resize`.
+    PrepareResize,
+    /// Makes `permits` the size of the semaphore that clients declare with `limit`. Zero is stored
+    /// as a hold of [`PAUSE_TICKET`](super::PAUSE_TICKET). Replies `Busy` if a ticket with a higher
+    /// number has set the size, and `LimitMismatch` if the semaphore is resized, or else held,
+    /// under another limit.
     Resize,
     /// Reads a semaphore's current size.
     ReadSize,
@@ -192,6 +202,7 @@ impl Operation {
             Self::Release => "release",
             Self::Revoke => "end",
             Self::Transfer => "transfer",
+            Self::PrepareResize => "prepare",
             Self::Resize => "resize",
             Self::ReadSize => "size",
         }

@@ -71,6 +71,10 @@ impl TicketTags {
     }
 }
 
+pub fn ticket_number(ticket: &str) -> Option<u64> {
+    ticket.rsplit(':').next()?.split('.').next()?.parse().ok()
+}
+
 fn decode_label(text: &str) -> Option<String> {
     let bytes = match text.strip_prefix('.') {
         Some(digits) => (digits.as_bytes().chunks(3))

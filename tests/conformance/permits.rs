@@ -160,6 +160,16 @@ pub async fn paused_semaphore_keeps_its_waiters(backend: &Backend) -> Result {
     wait_until_no_locks(&one).await
 }
 
+pub async fn concurrent_resizes_all_finish(backend: &Backend) -> Result {
+    let clients: [_; 4] = backend.clients().await;
+    let pools = clients.each_ref().map(|client| client.semaphore("a", 2));
+    let resizes = (pools.iter().cycle().zip(0..40)).map(|(pool, size)| pool.resize(size));
+    with_timeout(futures_util::future::try_join_all(resizes)).await?;
+    pools[0].resize(2).await?;
+    assert_eq!(pools[1].size().await?, 2);
+    Ok(())
+}
+
 pub async fn unused_semaphore_can_be_paused(backend: &Backend) -> Result {
     let client = backend.client().await;
     let pool = client.semaphore("a", 1);

@@ -142,6 +142,48 @@ async fn late_or_duplicate_requests_do_not_affect_later_holds() -> Result {
     Ok(())
 }
 
+/// A size never expires, so a late pause would block every waiter for good.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn late_resize_does_not_replace_a_later_one() -> Result {
+    let cases = [Fault::Duplicate, Fault::Stall]
+        .into_iter()
+        .flat_map(|fault| [(0, 3), (0, 2), (5, 3), (3, 0)].map(|sizes| (fault, sizes)));
+    try_join_all(cases.map(async |(fault, (late, later))| {
+        let server = Server::start();
+        let proxy = Proxy::to(server.port());
+        let (one, other) = (connect(proxy.url()).await, connect(server.url()).await);
+        let pool = other.semaphore("a", 3);
+        proxy.inject("\r\nresize\r\n", fault, 1);
+        one.semaphore("a", 3).resize(late).await?;
+        pool.resize(later).await?;
+        assert_eq!(proxy.replay().len(), 1);
+        assert_eq!(pool.size().await?, later, "{fault:?} resize({late})");
+        anyhow::Ok(())
+    }))
+    .await?;
+    Ok(())
+}
+
+/// The cancelled call has never reached the server, so the later one finds no size to replace.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn cancelled_pause_does_not_outlast_a_later_resize() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    let (one, other) = (connect(proxy.url()).await, connect(server.url()).await);
+    let (admin, pool) = (one.semaphore("a", 3), other.semaphore("a", 3));
+    proxy.inject("\r\nresize\r\n", Fault::Stall, usize::MAX);
+    tokio::select! {
+        result = admin.resize(0) => panic!("the request was not stalled: {result:?}"),
+        () = eventually("the request is sent", || proxy.captured() > 0) => {}
+    }
+    pool.resize(3).await?;
+    assert!(!proxy.replay().is_empty());
+    assert_eq!(pool.size().await?, 3);
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn invalid_messages_are_ignored() -> Result {

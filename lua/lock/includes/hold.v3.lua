@@ -3,7 +3,7 @@
 
     token       the start of the last token range
     <ticket>    <expiry ms> <permits>[/<limit>] <since ms> <owner>
-    size:0      <expiry ms> 0/<declared limit> <since ms> <size>, only for a resized semaphore
+    size:0      <expiry ms> 0/<declared limit> <number> <size>, see operations/resize.v3.lua
     readers:0   see readers.v3.lua
     <client>:0.grace   see grace.v3.lua
 

@@ -98,7 +98,7 @@ local function scan_hash(lock)
       expired_clients[client_of(field)] = true
       notify(lock, 'gone', field)
     elseif field == SIZE_FIELD then
-      state.resized = { limit = hold.limit, size = hold.owner }
+      state.resized = hold.owner ~= hold.limit and { limit = hold.limit, size = hold.owner }
     else
       remember(state, hold)
     end

@@ -1,6 +1,11 @@
 --[[
-  resize   sets the size of the semaphore that clients declare with the request's limit
-  size     reads that size
+  prepare   issues the number for the ticket of a `resize`
+  resize    sets the size of the semaphore that clients declare with the request's limit
+  size      reads that size
+
+  A size has no lease that would undo a delayed request, so `resize` stores its ticket's number and
+  refuses lower ones. The numbers follow the server's clock, which also orders a later resize after
+  one that is still in flight. The declared size is stored too, for a day.
 
   A size of zero is stored as a hold that leaves no permit, which makes every version of the script
   queue requests instead of rejecting them. It exceeds the limit, because an exclusive hold would
@@ -10,7 +15,9 @@
   ARGV   operation, ticket, <new size> <declared limit> <lease ms> <owner>, token floor
 
   Replies:
+    number <n>      (`prepare`)
     size <permits>
+    busy            a later resize has been applied (`resize`)
     limit <limit>   the semaphore is resized or held under this other limit (`resize`)
 
   Messages:
@@ -25,10 +32,24 @@ local function read_size(lock, request)
   return 'size ' .. (pause and pause.limit == request.limit and '0' or size_for(state, request))
 end
 
+local function last_resize(lock)
+  local stored = parse_hold(SIZE_FIELD, redis.call('HMGET', lock.key, SIZE_FIELD)[1])
+  return stored and tonumber(stored.since) or 0
+end
+
+local function prepare_resize(lock)
+  return 'number ' .. format_int(math.max(lock.now_us, last_resize(lock) + 1))
+end
+
 local function resize(lock, request)
   local DAY = 24 * 3600 * 1000
   -- Stands in for no expiry. Every version of the script would put a TTL on a hash that has none.
   local CENTURY = 36500 * DAY
+
+  local number = request.ticket:match(':(%d+)')
+  if tonumber(number) < last_resize(lock) then
+    return 'busy'
+  end
 
   local state = load_state(lock)
   -- A lock stores one size. Replacing that of another limit would lift it for the other clients.
@@ -39,30 +60,25 @@ local function resize(lock, request)
     return 'limit ' .. limit
   end
 
+  delete_field(lock, SIZE_FIELD) -- also for maxmemory
   if override then
-    delete_field(lock, SIZE_FIELD)
     delete_field(lock, PAUSE_TICKET)
-    state.resized = nil
     redis.call('PEXPIRE', lock.key, format_int(DAY + HASH_TTL)) -- outlasts every lease
-    state = load_state(lock) -- scans again if the holds had mixed limits
   end
-  if request.permits ~= limit then
-    local token = state.token == '0' and format_int(min_token(lock.now_us, request.token_floor)) or state.token
-    if request.permits == '0' then
-      local pause = { ticket = PAUSE_TICKET, permits = format_int(limit + 1), limit = limit, owner = '' }
-      write_hold(lock, token, pause, CENTURY)
-      for ticket in pairs(state.holds) do
-        notify(lock, 'wanted', ticket)
-      end
-      lock.state = nil
-      load_state(lock)
-    else
-      local value = ('%.0f 0/%s %.0f %s'):format(lock.now_ms + CENTURY, limit, lock.now_ms, request.permits)
-      redis.call('HSET', lock.key, 'token', token, SIZE_FIELD, value)
-      redis.call('PEXPIRE', lock.key, format_int(CENTURY))
-      state.token, state.resized = token, { limit = limit, size = request.permits }
+  local token = state.token == '0' and format_int(min_token(lock.now_us, request.token_floor)) or state.token
+  local is_pause = request.permits == '0'
+  local size = is_pause and limit or request.permits
+  local stored = { ticket = SIZE_FIELD, permits = '0', limit = limit, since = number, owner = size }
+  write_hold(lock, token, stored, size == limit and DAY or CENTURY)
+  if is_pause then
+    local pause = { ticket = PAUSE_TICKET, permits = format_int(limit + 1), limit = limit, owner = '' }
+    write_hold(lock, token, pause, CENTURY)
+    for ticket in pairs(state.holds) do
+      notify(lock, 'wanted', ticket)
     end
   end
+  lock.state, lock.hash = nil, nil
+  load_state(lock)
   hand_off(lock, queue_head(lock), request.token_floor)
   return 'size ' .. request.permits
 end

@@ -95,13 +95,17 @@ fn batch_matches_separate_calls_with_transfers_and_resizes() {
         let mut rng = Rng::with_seed(seed);
         let mut calls = requests(seed);
         let mut previous_ticket = "a:0".to_owned();
-        for Call { argv, .. } in &mut calls {
+        for (index, Call { argv, .. }) in calls.iter_mut().enumerate() {
             if argv[0] == "enter" {
                 let terms: Vec<_> = argv[2].split(' ').take(3).collect();
                 argv[2] = format!("{} {previous_ticket}", terms.join(" "));
                 argv[0] = ["transfer", "transfer", "resize", "size"][rng.usize(..4)].to_owned();
             }
             previous_ticket.clone_from(&argv[1]);
+            // One resize in four keeps its number, and may count as a delayed one.
+            if argv[0] == "resize" && rng.u8(..4) > 0 {
+                argv[1] = format!("a:{}", 1_000_000 + index);
+            }
         }
         compare(seed, &mut calls, LOCK_SCRIPT, LOCK_SCRIPT);
     }
@@ -118,6 +122,7 @@ fn fast_paths_respect_grace_periods_and_pauses() {
             }
             if argv[0] == "enter" && argv[2].split(' ').nth(1) == Some("3") {
                 argv[0] = "resize".to_owned();
+                argv[1] = "a:0".to_owned();
                 argv[2] = format!("{} 3 0 ", rng.u8(..4));
             }
         }

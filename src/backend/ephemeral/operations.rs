@@ -47,7 +47,7 @@ impl Operations {
                 .coordinator
                 .capabilities()
                 .unsupported(Feature::Transfer)),
-            Operation::Resize | Operation::ReadSize => {
+            Operation::PrepareResize | Operation::Resize | Operation::ReadSize => {
                 Err(self.coordinator.capabilities().unsupported(Feature::Resize))
             }
             Operation::Keep => self.keep(request).await,

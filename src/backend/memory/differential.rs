@@ -63,8 +63,11 @@ async fn random_operations_have_the_same_outcome() {
                 Resize if request.limit == ALL_PERMITS || lock % 4 == 1 => Acquire,
                 operation => operation,
             };
-            if operation == Resize && fastrand::u8(..4) == 0 {
-                request.permits = 0;
+            if operation == Resize {
+                request.ticket = format!("0:{step}").into();
+                if fastrand::u8(..4) == 0 {
+                    request.permits = 0;
+                }
             }
             // On a semaphore, another owner could re-enter with a different limit.
             if operation == Assign && lock % 2 == 0 {
@@ -355,6 +358,7 @@ fn encode_reply(reply: Reply) -> String {
         Reply::NotHeld => "gone".to_owned(),
         Reply::Released => "done".to_owned(),
         Reply::Size(size) => format!("size {size}"),
+        Reply::Number(number) => format!("number {number}"),
     }
 }
 

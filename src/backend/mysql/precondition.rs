@@ -23,6 +23,7 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
     };
     let body = match operation {
         Operation::Detach => unless(reentered(key, request), Operation::Keep),
+        Operation::PrepareResize => prepare_resize(key),
         Operation::Resize => resize(key, request),
         Operation::ReadSize => unless(paused(key, request.limit), Operation::ReadSize),
         Operation::Assign => assign(key, request),
@@ -125,6 +126,20 @@ fn reentered(key: &str, request: &Request) -> String {
     )
 }
 
+/// Returns the name of the fenced value whose token is the number of the last resize. No namespace
+/// can produce it.
+fn resize_row(key: &str) -> String {
+    literal(format!("size {key}"))
+}
+
+fn prepare_resize(key: &str) -> String {
+    format!(
+        "SELECT CONCAT('number ', GREATEST(@now, COALESCE(MAX(token), 0) + 1)) INTO @reply
+        FROM lockwright_fenced WHERE name = {}",
+        resize_row(key),
+    )
+}
+
 /// Removes any pause, and sets the size. For zero, that is the declared size under a new pause.
 fn resize(key: &str, request: &Request) -> String {
     let Request { permits, limit, .. } = *request;
@@ -133,7 +148,11 @@ fn resize(key: &str, request: &Request) -> String {
         ..request.clone()
     };
     format!(
-        "SELECT ({refusal}) INTO @refusal;
+        "SELECT IF(MAX(token) > {number}, 'busy', ({refusal})) INTO @refusal
+            FROM lockwright_fenced WHERE name = {row};
+        INSERT INTO lockwright_fenced (name, token, write_count)
+            SELECT {row}, {number}, 1 FROM DUAL WHERE @refusal IS NULL
+            ON DUPLICATE KEY UPDATE token = {number};
         SET @pauses = {permits} = 0 AND @refusal IS NULL;
         DELETE FROM lockwright_holds
             WHERE lock_name = {key} AND ticket = '{PAUSE_TICKET}' AND @refusal IS NULL;
@@ -149,6 +168,8 @@ fn resize(key: &str, request: &Request) -> String {
             FROM DUAL WHERE @pauses;
         {resize};
         SET @reply = COALESCE(CAST(@refusal AS BINARY), CAST('size {permits}' AS BINARY))",
+        number = request.number(),
+        row = resize_row(key),
         refusal = other_limit(key, limit),
         resize = dispatch("IF(@refusal IS NULL, 'resize', 'size')", key, &stored),
         key = literal(key),

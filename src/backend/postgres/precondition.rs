@@ -15,6 +15,7 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
     };
     let body = match operation {
         Operation::Detach => unless(reentered(key, request), Operation::Keep),
+        Operation::PrepareResize => prepare_resize(key),
         Operation::Resize => resize(key, request),
         Operation::ReadSize => unless(paused(key, request.limit), Operation::ReadSize),
         Operation::Assign => assign(key, request),
@@ -99,17 +100,42 @@ fn reentered(key: &str, request: &Request) -> String {
     )
 }
 
+/// Selects the number of the last resize. It is the `value` of the row that stores the size, which
+/// the schema's functions leave unchanged.
+fn last_resize(key: &str) -> String {
+    format!(
+        "SELECT nullif(value, '')::bigint FROM lockwright.fenced WHERE name = 'size ' || {}",
+        literal(key),
+    )
+}
+
+fn prepare_resize(key: &str) -> String {
+    format!(
+        "SELECT 'number ' || greatest(
+            (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, ({}) + 1)",
+        last_resize(key),
+    )
+}
+
 /// Removes any pause, and sets the size. For zero, that is the declared size under a new pause.
 fn resize(key: &str, request: &Request) -> String {
     let Request { permits, limit, .. } = *request;
-    let (refusal, lock) = (other_limit(key, limit), literal(key));
+    let (number, lock) = (request.number(), literal(key));
+    let refusal = format!(
+        "CASE WHEN ({}) > {number} THEN 'busy' ELSE ({}) END",
+        last_resize(key),
+        other_limit(key, limit),
+    );
     let stored = Request {
         permits: if permits == 0 { limit } else { permits },
         ..request.clone()
     };
     let call = call(Operation::Resize, key, &stored);
     format!(
-        "DELETE FROM lockwright.ticket
+        "INSERT INTO lockwright.fenced
+        SELECT 'size ' || {lock}, {limit}, '{number}', '', {limit} WHERE ({refusal}) IS NULL
+        ON CONFLICT (name) DO UPDATE SET value = excluded.value;
+        DELETE FROM lockwright.ticket
         WHERE lock = {lock} AND ticket = '{PAUSE_TICKET}' AND ({refusal}) IS NULL;
         SELECT lockwright.tell_v1('wanted', hold, NULL) FROM lockwright.ticket hold
         WHERE {permits} = 0 AND lock = {lock} AND token IS NOT NULL;

@@ -30,6 +30,7 @@ use self::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::{
     Backend, BackendError, Capabilities, Kind, PendingReply, Request, Result, TicketTags,
+    ticket_number,
 };
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
@@ -232,7 +233,7 @@ impl Session {
     }
 
     pub(in crate::engine) fn ticket(&self, id: &str) -> Option<Arc<Ticket>> {
-        let sequence = id.rsplit(':').next()?.split('.').next()?.parse().ok()?;
+        let sequence = ticket_number(id)?;
         let ticket = self.tickets.lock_unpoisoned().get(&sequence).cloned();
         ticket.filter(|ticket| *ticket.request.ticket == *id)
     }

@@ -76,6 +76,8 @@ impl LockState {
             Operation::Release => self.release(caller),
             Operation::Revoke => self.revoke(caller.ticket()),
             Operation::Transfer => self.transfer(caller),
+            // No request is delayed here, so resizes need no order.
+            Operation::PrepareResize => Reply::Number(0),
             Operation::Resize => self.resize(&caller.request),
             Operation::ReadSize if self.paused_limit() == Some(caller.request.limit) => {
                 Reply::Size(0)

@@ -83,7 +83,7 @@ impl Backend for Quorum {
             Operation::Detach | Operation::Transfer => {
                 Err(CAPABILITIES.unsupported(Feature::Transfer))
             }
-            Operation::Resize | Operation::ReadSize => {
+            Operation::PrepareResize | Operation::Resize | Operation::ReadSize => {
                 Err(CAPABILITIES.unsupported(Feature::Resize))
             }
             Operation::Keep => hold::keep(members, request).await,
