@@ -8,7 +8,7 @@ use crate::protocol::Operation::{
     self, Acquire, Assign, Detach, Keep, PrepareResize, ReadSize, Reenter, Release, Renew, Resize,
     Transfer, TryAcquire,
 };
-use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request};
+use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request, TokenHint};
 #[cfg(feature = "network")]
 use crate::support;
 use crate::support::time::with_timeout;
@@ -147,6 +147,7 @@ async fn assert_rules(url: &str) {
     // Memory has no delayed requests.
     if !clients.is_redlock && !url.starts_with("memory:") {
         assert_a_delayed_resize_is_refused(&clients).await;
+        assert_a_recreated_hold_is_not_detached(&clients).await;
     }
 }
 
@@ -269,6 +270,29 @@ async fn assert_a_delayed_resize_is_refused(clients: &Clients) {
     let next = clients.prepare_resize("clock", 3, 2).await;
     assert_eq!(next.number(), number + 1);
     assert_eq!(clients.call(Resize, &next).await, Reply::Size(2));
+}
+
+async fn assert_a_recreated_hold_is_not_detached(clients: &Clients) {
+    for kind in [Kind::Write, Kind::Read] {
+        let lock = format!("recreated {kind:?}");
+        let hold = request(&lock, 0, kind, None);
+        let at_most = |token| Request {
+            token_hint: Some(TokenHint::AtMost(token)),
+            ..hold.clone()
+        };
+        let delayed = at_most(clients.token(Acquire, &hold).await);
+        assert!(clients.is_granted(Detach, &delayed).await);
+        assert_eq!(clients.call(Release, &hold).await, Reply::Released);
+        let writer = request(&lock, 1, Kind::Write, None);
+        assert!(clients.is_granted(Acquire, &writer).await);
+        assert_eq!(clients.call(Release, &writer).await, Reply::Released);
+
+        assert!(clients.is_granted(Acquire, &hold).await);
+        let Reply::Raised(token) = clients.call(Detach, &delayed).await else {
+            panic!("{lock}: the hold has moved");
+        };
+        assert!(clients.is_granted(Detach, &at_most(token)).await, "{lock}");
+    }
 }
 
 async fn assert_only_a_sole_hold_detaches(clients: &Clients) {

@@ -19,6 +19,8 @@ pub enum Reply {
     LimitMismatch(u32),
     /// A semaphore's current size. In reply to an acquire, the request has become too large for it.
     Size(u32),
+    /// The ticket holds the lock with this token, which is higher than a `Detach` allows.
+    Raised(i64),
     /// The number for the ticket of a resize.
     Number(u64),
     /// The ticket does not hold the lock.

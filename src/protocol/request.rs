@@ -59,6 +59,8 @@ pub enum TokenHint {
     /// The token that another Redlock server granted to this ticket. The server issues the same
     /// one, unless its own token is higher or its clock is more than a second ahead.
     Match(i64),
+    /// A precondition of `Detach`, which a hold from after another holder's turn cannot meet.
+    AtMost(i64),
 }
 
 /// One attempt by one client to acquire one lock.
@@ -121,6 +123,15 @@ impl Request {
         self.owner.as_deref().unwrap_or(&self.ticket)
     }
 
+    /// Returns the token that [`TokenHint::AtMost`] allows.
+    #[allow(dead_code, reason = "only the SQL backends need it")]
+    pub fn max_token(&self) -> i64 {
+        match self.token_hint {
+            Some(TokenHint::AtMost(token)) => token,
+            _ => i64::MAX,
+        }
+    }
+
     /// Returns the ticket's sequence number, or zero if it has none.
     #[allow(dead_code, reason = "only the SQL backends need it")]
     pub fn number(&self) -> u64 {
@@ -163,6 +174,7 @@ pub enum Operation {
     Keep,
     /// Like `Keep`, but replies `Busy` and changes nothing if the hold conflicts with another live
     /// one that is not kept. The client that resumed it would share the lock with that re-entry.
+    /// Replies `Raised` and changes nothing if the hold's token exceeds [`TokenHint::AtMost`].
     Detach,
     /// Releases a hold or leaves the queue.
     Release,

@@ -1,6 +1,6 @@
 //! Passing a held lock to another client.
 
-use lockwright::{Detached, LockError, Owner};
+use lockwright::{Detached, Lock, LockError, Owner};
 use tokio::time::sleep;
 
 use crate::harness::{Backend, wait_for_waiters, wait_until_no_locks, with_timeout};
@@ -35,6 +35,21 @@ pub async fn handle_resumes_once_without_a_gap(backend: &Backend) -> Result {
         next.unlock().await?;
         assert_eq!(other.resume(&handle).await.err(), Some(LockError::Lost));
     }
+    wait_until_no_locks(&one).await
+}
+
+pub async fn raised_token_does_not_prevent_a_detach(backend: &Backend) -> Result {
+    let [one, other] = backend.clients().await;
+    let raise = async || {
+        let both = Lock::all([other.rw_lock("a").read(), other.lock("b")]).await?;
+        anyhow::Ok(both.unlock().await?)
+    };
+    let guard = one.rw_lock("a").read().await?;
+    let token = guard.token();
+    raise().await?;
+    let handle = guard.detach(HOUR).await?;
+    raise().await?;
+    assert_eq!(other.resume(&handle).await?.token(), token);
     wait_until_no_locks(&one).await
 }
 

@@ -150,6 +150,7 @@ macro_rules! all_cases {
             ],
             detach: [
                 handle_resumes_once_without_a_gap,
+                raised_token_does_not_prevent_a_detach,
                 reentered_lock_is_not_detached,
                 resumed_lock_belongs_to_its_owner,
                 handle_outlives_its_client_until_it_expires,
@@ -211,6 +212,7 @@ backend!(
 backend!(#[ignore = "needs etcd"] etcd, Setup::Shared(Service::etcd), unsupported: [
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
+    detach::raised_token_does_not_prevent_a_detach,
     detach::reentered_lock_is_not_detached,
     detach::resumed_lock_belongs_to_its_owner,
     fenced::deleted_value_still_rejects_stale_tokens,
@@ -243,6 +245,7 @@ macro_rules! redisson_backend {
             cached::value_is_never_stale,
             detach::handle_outlives_its_client_until_it_expires,
             detach::handle_resumes_once_without_a_gap,
+            detach::raised_token_does_not_prevent_a_detach,
             detach::reentered_lock_is_not_detached,
             detach::resumed_lock_belongs_to_its_owner,
             election::campaign_spares_an_unrelated_value,
@@ -293,6 +296,7 @@ redisson_backend!(redisson_cluster, Setup::RedissonCluster);
 backend!(#[ignore = "needs ZooKeeper"] zookeeper, Setup::Shared(Service::zookeeper), unsupported: [
     detach::handle_outlives_its_client_until_it_expires,
     detach::handle_resumes_once_without_a_gap,
+    detach::raised_token_does_not_prevent_a_detach,
     detach::reentered_lock_is_not_detached,
     detach::resumed_lock_belongs_to_its_owner,
     fenced::deleted_value_still_rejects_stale_tokens,

@@ -142,6 +142,25 @@ async fn late_or_duplicate_requests_do_not_affect_later_holds() -> Result {
     Ok(())
 }
 
+/// The late acquire recreates the ticket's hold, and the late detach would give it to the handle.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn late_requests_do_not_revive_an_expired_handle() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    let (one, other) = (connect(proxy.url()).await, connect(server.url()).await);
+    for lock in [one.rw_lock("a").write(), one.rw_lock("a").read()] {
+        proxy.inject("\r\nacquire\r\n", Fault::Duplicate, 1);
+        proxy.inject("\r\ndetach\r\n", Fault::Duplicate, 1);
+        let handle = lock.await?.detach(SECOND).await?;
+        other.rw_lock("a").write().await?.unlock().await?;
+        assert_eq!(proxy.replay().len(), 2);
+        assert_eq!(other.resume(&handle).await.err(), Some(LockError::Lost));
+        other.rw_lock("a").write().await?.unlock().await?;
+    }
+    Ok(())
+}
+
 /// A size never expires, so a late pause would block every waiter for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]

@@ -2,15 +2,17 @@
   renew    restarts the lease of a hold, and raises the lock's token to the token floor
   assign   also makes the request's owner the owner of the hold
   keep     like `renew`, and separates the hold from its client and owner, until this lease ends
-  detach   like `keep`, unless the hold conflicts with another one that is not kept
+  detach   like `keep`, unless the hold conflicts with another one that is not kept. Its
+           token floor, unless zero, is instead the highest token that the lock may have
 
   KEYS   the hash, the queue. The queue is left out while the cluster slot migrates
   ARGV   operation, ticket, <permits> <limit> <lease ms> <owner>, token floor
 
   Replies:
     granted <token> <contended>
-    gone   the hold has expired or was removed
-    busy   there is such a hold, and nothing was changed (`detach`)
+    gone             the hold has expired or was removed
+    busy             there is such a hold, and nothing was changed (`detach`)
+    raised <token>   the lock has this higher token, and nothing was changed (`detach`)
 ]]
 
 -- Gives the caller's hold a new lease under the field `new_ticket`, where a retry finds it.
@@ -59,6 +61,12 @@ local function detach(lock, request)
   if own and has_others and has_exclusive then
     return 'busy'
   end
+  -- The hold may have expired, and been recreated by a delayed acquire after another holder's turn.
+  local token = redis.call('HMGET', lock.key, 'token')[1]
+  if own and request.token_floor > 0 and tonumber(token) > request.token_floor then
+    return 'raised ' .. token
+  end
+  request.token_floor = 0
   return keep(lock, request)
 end
 

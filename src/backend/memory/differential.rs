@@ -358,6 +358,7 @@ fn encode_reply(reply: Reply) -> String {
         Reply::NotHeld => "gone".to_owned(),
         Reply::Released => "done".to_owned(),
         Reply::Size(size) => format!("size {size}"),
+        Reply::Raised(token) => format!("raised {token}"),
         Reply::Number(number) => format!("number {number}"),
     }
 }

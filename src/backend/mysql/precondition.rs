@@ -5,7 +5,9 @@
 
 use super::connection::Connection;
 use super::keys::literal;
-use crate::protocol::{ALL_PERMITS, BackendError, Operation, PAUSE_TICKET, Request, Result, codec};
+use crate::protocol::{
+    ALL_PERMITS, BackendError, Operation, PAUSE_TICKET, Request, Result, TokenHint, codec,
+};
 
 /// How long a pause lasts, in microseconds.
 const CENTURY: u64 = 36_500 * 24 * 60 * 60 * 1_000_000;
@@ -22,7 +24,13 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
         )
     };
     let body = match operation {
-        Operation::Detach => unless(reentered(key, request), Operation::Keep),
+        Operation::Detach => {
+            let (reentered, raised) = (reentered(key, request), raised(key, request));
+            unless(
+                format!("COALESCE(({reentered}), ({raised}))"),
+                Operation::Keep,
+            )
+        }
         Operation::PrepareResize => prepare_resize(key),
         Operation::Resize => resize(key, request),
         Operation::ReadSize => unless(paused(key, request.limit), Operation::ReadSize),
@@ -79,13 +87,14 @@ fn serialized(key: &str, request: &Request, body: &str) -> String {
 /// Executes the stored operation that the expression `operation` names, and sets `@reply`.
 fn dispatch(operation: &str, key: &str, request: &Request) -> String {
     let Request { permits, limit, .. } = request;
+    let floor = (request.token_hint).filter(|hint| !matches!(hint, TokenHint::AtMost(_)));
     format!(
         "CALL lockwright_dispatch_v1({operation}, {}, {}, {}, {permits}, {limit}, {}, 0, {}, 0, @now, @reply)",
         literal(key),
         literal(&*request.ticket),
         literal(request.owner_or_ticket()),
         request.lease.as_micros(),
-        codec::encode_token_hint(request.token_hint),
+        codec::encode_token_hint(floor),
     )
 }
 
@@ -123,6 +132,17 @@ fn reentered(key: &str, request: &Request) -> String {
         LIMIT 1",
         literal(key),
         literal(&*request.ticket),
+    )
+}
+
+/// Selects `raised <token>` if the ticket holds the lock under a higher token than it allows.
+fn raised(key: &str, request: &Request) -> String {
+    format!(
+        "SELECT CONCAT('raised ', token) FROM lockwright_locks JOIN lockwright_holds USING (lock_name)
+        WHERE lock_name = {key} AND ticket = {ticket} AND token > {max} AND expires_at > @now",
+        key = literal(key),
+        ticket = literal(&*request.ticket),
+        max = request.max_token(),
     )
 }
 

@@ -14,7 +14,13 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
         format!("SELECT coalesce(({refusal}), {call})")
     };
     let body = match operation {
-        Operation::Detach => unless(reentered(key, request), Operation::Keep),
+        Operation::Detach => {
+            let (reentered, raised) = (reentered(key, request), raised(key, request));
+            unless(
+                format!("coalesce(({reentered}), ({raised}))"),
+                Operation::Keep,
+            )
+        }
         Operation::PrepareResize => prepare_resize(key),
         Operation::Resize => resize(key, request),
         Operation::ReadSize => unless(paused(key, request.limit), Operation::ReadSize),
@@ -97,6 +103,17 @@ fn reentered(key: &str, request: &Request) -> String {
         HAVING count(*) > 1 AND bool_or(permits = {ALL_PERMITS}) AND bool_or(ticket = {ticket})",
         key = literal(key),
         ticket = literal(&request.ticket),
+    )
+}
+
+/// Selects `raised <token>` if the hold has a higher token than the request allows.
+fn raised(key: &str, request: &Request) -> String {
+    format!(
+        "SELECT 'raised ' || max(token) FROM lockwright.ticket
+        WHERE lock = {key} AND ticket = {ticket} AND token > {max} AND ends > clock_timestamp()",
+        key = literal(key),
+        ticket = literal(&request.ticket),
+        max = request.max_token(),
     )
 }
 

@@ -543,7 +543,7 @@ impl Entry {
     fn token_floor(&self) -> i64 {
         match self.request.token_hint {
             Some(TokenHint::AtLeast(floor)) => floor,
-            Some(TokenHint::Match(_)) | None => 0,
+            Some(TokenHint::Match(_) | TokenHint::AtMost(_)) | None => 0,
         }
     }
 

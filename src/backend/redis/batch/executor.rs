@@ -154,6 +154,8 @@ impl Executor {
             grant.token = self.token_scale.apply(grant.token);
             // Without events, a holder would not learn of waiters.
             grant.is_contended |= self.polling.is_enabled();
+        } else if let Reply::Raised(token) = &mut reply {
+            *token = self.token_scale.apply(*token);
         }
         Ok(reply)
     }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::Hold;
 use crate::engine::session::{RETRY_DELAY, Session};
 use crate::error::{LockError, LossReason};
-use crate::protocol::{BackendError, Kind, MAX_LEASE, Operation, Reply, Request};
+use crate::protocol::{BackendError, Kind, MAX_LEASE, Operation, Reply, Request, TokenHint};
 
 /// A kept hold that later guards of the same holder can extend.
 #[derive(Clone)]
@@ -26,8 +26,10 @@ impl Hold {
         duration: Duration,
     ) -> Result<KeptCopy, LockError> {
         let ticket = &self.ticket;
-        let request = Request {
+        let mut request = Request {
             lease: duration.min(MAX_LEASE),
+            // A resumed lock continues under this token, so no other holder may have had a turn.
+            token_hint: (operation == Operation::Detach).then_some(TokenHint::AtMost(self.token)),
             ..ticket.request.clone()
         };
         let lease_end = ticket.now() + ticket.remaining();
@@ -36,6 +38,7 @@ impl Hold {
         if !ticket.end() {
             return Err(LockError::Lost);
         }
+        let mut may_have_moved = false;
         let reason = loop {
             if ticket.now() >= lease_end || self.session.is_runtime_gone() {
                 break LossReason::Expired;
@@ -48,8 +51,15 @@ impl Hold {
                     });
                 }
                 Ok(Reply::Busy) => return Err(Self::reentered(&request.lock)),
+                // The lease has been unbroken, so a multi-lock or this client has raised the token.
+                Ok(Reply::Raised(token)) if !may_have_moved => {
+                    request.token_hint = Some(TokenHint::AtMost(token));
+                }
                 Ok(_) => break LossReason::Forgotten,
-                Err(BackendError::Transient(_)) => sleep(RETRY_DELAY).await,
+                Err(BackendError::Transient(_)) => {
+                    may_have_moved = true;
+                    sleep(RETRY_DELAY).await
+                }
                 Err(error) => return Err(error.into()),
             }
         };
