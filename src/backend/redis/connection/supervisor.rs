@@ -1,0 +1,239 @@
+//! The task that connects, checks the server's health, and reconnects.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{ConnectionEvent, Listener, Socket, State};
+use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
+use crate::backend::redis::driver::{CONNECT_TIMEOUT, Subscription};
+use crate::backend::redis::handshake::{self, HELLO};
+use crate::backend::redis::raw_connection::RawConnection;
+use crate::backend::redis::reauthenticate::keep_authenticated;
+use crate::backend::redis::sentinel::Sentinels;
+use crate::protocol::{BackendError, Result};
+use crate::sync::MutexExt;
+use crate::telemetry::ConnectionLog;
+
+/// How often the server's role is checked, unless a probe comes first.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// How often to retry a subscription that a full server has refused.
+const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Supervisor {
+    pub channel: Option<String>,
+    pub listener: Listener,
+    pub state: watch::Sender<State>,
+    pub generation: Arc<AtomicU64>,
+    pub probe_requested: Arc<Notify>,
+    pub has_connected: bool,
+    pub log: ConnectionLog,
+}
+
+impl Supervisor {
+    pub async fn run(mut self, config: ServerConfig) {
+        let mut sentinels = match &config.discovery {
+            Discovery::Sentinel(sentinels) => Some(Sentinels::new(sentinels.clone())),
+            Discovery::Direct | Discovery::Cluster { .. } => None,
+        };
+        let mut backoff = config.policy.backoff();
+        loop {
+            let started_at = Instant::now();
+            let error = match &mut sentinels {
+                Some(sentinels) => self.serve_primary(sentinels, &config).await,
+                None => self.serve(&config).await.at(&config.address),
+            };
+            self.publish_failure(error);
+            // Only attempts that fail quickly can overload the server.
+            if started_at.elapsed() > RESPONSE_TIMEOUT {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Like `serve`, for the primary that the Sentinels report. Also returns on a failover.
+    async fn serve_primary(
+        &mut self,
+        sentinels: &mut Sentinels,
+        config: &ServerConfig,
+    ) -> BackendError {
+        let primary = match sentinels.find_primary().await {
+            Ok(primary) => primary,
+            Err(error) => return error,
+        };
+        let config = config.with_address(primary.address.clone());
+        let state = self.state.subscribe();
+        tokio::select! {
+            error = self.serve(&config) => error.at(&config.address),
+            () = sentinels.wait_for_failover(primary, || state.borrow().is_ok()) => {
+                BackendError::transient("failing over to a new primary")
+            }
+        }
+    }
+
+    /// Connects, delivers messages until the socket becomes unusable, and returns the reason.
+    async fn serve(&mut self, config: &ServerConfig) -> BackendError {
+        let handshake = handshake::establish(config, self.channel.as_deref());
+        let established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
+            Ok(Ok(established)) => established,
+            Ok(Err(error)) => return error,
+            Err(_) => return BackendError::transient("connection timed out"),
+        };
+        if !self.has_connected
+            && let Some(policy) = established.eviction_policy
+            && policy != "noeviction"
+        {
+            tracing::warn!(
+                "the server can evict held locks when it runs out of memory: \
+                 maxmemory-policy is {policy} (set it to noeviction)"
+            );
+        }
+        self.has_connected = true;
+
+        let socket = Socket {
+            raw: Arc::new(established.connection),
+            config: config.clone(),
+            runtime: Handle::current(),
+            bulk: OnceLock::new(),
+            sharded: Mutex::default(),
+            has_shard_channels: established.has_shard_channels,
+            listener: self.listener.clone(),
+        };
+        let socket = Arc::new(socket);
+        self.publish_socket(&socket);
+        tokio::select! {
+            error = self.deliver_messages(established.subscription) => error,
+            error = self.monitor_health(&socket) => error,
+            never = keep_authenticated(&socket.raw, config) => match never {},
+            () = self.wait_until_subscribable(config), if established.is_subscription_pending => {
+                BackendError::transient("reconnecting to subscribe")
+            }
+        }
+    }
+
+    /// Returns once a full server accepts the subscription. Each attempt has its own socket, because
+    /// a refused subscription can make a socket unusable.
+    async fn wait_until_subscribable(&self, config: &ServerConfig) {
+        tracing::warn!(
+            "{}: the server is out of memory and refuses SUBSCRIBE, so notifications are \
+             suspended (raise maxmemory or delete data)",
+            config.address
+        );
+        let channel = self.channel.as_deref();
+        loop {
+            sleep(RESUBSCRIBE_INTERVAL).await;
+            let attempt = RawConnection::connect(config, channel.as_slice());
+            if let Ok(Ok(_)) = timeout(2 * CONNECT_TIMEOUT, attempt).await {
+                return;
+            }
+        }
+    }
+
+    async fn deliver_messages(&self, mut subscription: Subscription) -> BackendError {
+        while let Some(message) = subscription.next().await {
+            (self.listener)(ConnectionEvent::Message(message));
+        }
+        BackendError::transient("connection lost")
+    }
+
+    /// Returns when the server stops replying, or is no longer the primary.
+    async fn monitor_health(&self, socket: &Arc<Socket>) -> BackendError {
+        let Socket { raw, config, .. } = &**socket;
+        let initial_round_trip = raw.round_trip_time();
+        config.policy.observe_round_trip(initial_round_trip);
+        loop {
+            let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
+            let sent_at = Instant::now();
+            let mut hello = pin!(raw.send(HELLO));
+            let Some(reply) = raw.while_responsive(hello.as_mut()).await else {
+                // Reported at once, because a replacement could already be granting our locks.
+                let timed_out = BackendError::transient("request timed out");
+                self.publish_failure(timed_out.clone().at(&config.address));
+                raw.endpoint.avoid();
+                if !is_only_slow(config, hello, sent_at).await {
+                    return timed_out;
+                }
+                config.policy.observe_round_trip(sent_at.elapsed());
+                raw.set_round_trip_time(
+                    sent_at.elapsed().min(config.policy.response_timeout() / 2),
+                );
+                // The listener has seen a disconnect, and expects a new socket.
+                raw.reset_subscriptions();
+                socket.sharded.lock_unpoisoned().take();
+                if raw.has_shard_subscriptions() {
+                    // They cannot be cancelled in one command, so start over.
+                    return timed_out;
+                }
+                self.publish_socket(socket);
+                self.probe_requested.notify_one();
+                continue;
+            };
+            config.policy.observe_round_trip(sent_at.elapsed());
+            // The allowance for a slow server ends when it recovers.
+            let round_trip = sent_at.elapsed().min(raw.round_trip_time());
+            raw.set_round_trip_time(round_trip.max(initial_round_trip));
+            if let Ok(hello) = reply
+                && let Err(error) = handshake::check_server(config, &hello)
+            {
+                return error;
+            }
+        }
+    }
+
+    fn publish_socket(&self, socket: &Arc<Socket>) {
+        let _ = self.state.send_replace(Ok(socket.clone()));
+        (self.listener)(ConnectionEvent::Connected);
+        // An auxiliary connection would repeat the messages of the main one.
+        if self.channel.is_some() {
+            self.log.connected(&socket.config.address);
+        }
+    }
+
+    fn publish_failure(&self, error: BackendError) {
+        error.log(&self.log);
+        if self.state.borrow().is_ok() {
+            self.generation.fetch_add(1, SeqCst);
+            (self.listener)(ConnectionEvent::Disconnected);
+        }
+        let error = match error {
+            // The configuration has worked before, so assume a password rotation or a failover.
+            BackendError::Permanent(message) if self.has_connected => {
+                BackendError::Transient(message)
+            }
+            error => error,
+        };
+        let _ = self.state.send_replace(Err(error));
+    }
+}
+
+/// Tells a slow server from a broken socket: the overdue reply arrives before a new connection is
+/// ready.
+async fn is_only_slow(
+    config: &ServerConfig,
+    overdue_hello: impl Future<Output = Result<Vec<String>>>,
+    sent_at: Instant,
+) -> bool {
+    let reconnect = async {
+        let mut backoff = config.policy.backoff();
+        loop {
+            match RawConnection::connect(config, &[]).await {
+                Ok((connection, _)) => return connection.endpoint.release(),
+                Err(_) => sleep(backoff.next_delay()).await,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        reply = overdue_hello => {
+            reply.is_ok_and(|hello| handshake::check_server(config, &hello).is_ok())
+        }
+        () = sleep_until(sent_at + config.policy.response_timeout()) => false,
+        () = reconnect => false,
+    }
+}
