@@ -72,8 +72,8 @@ impl BackendKind {
             _ => {
                 return Err(ConnectError::invalid(
                     "unknown URL scheme: expected redis, rediss, valkey, redis+unix, \
-                     redis-sentinel, redis-cluster, redlock, redisson, postgres, mysql, etcd, zookeeper \
-                     or memory",
+                     redis-sentinel, redis-cluster, redlock, redisson, redisson-sentinel, \
+                     redisson-cluster, postgres, mysql, etcd, zookeeper or memory",
                 ));
             }
         })
