@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::locks::Guard;
+use crate::trace;
 
 /// The part of a lock that one holder occupies.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +48,7 @@ pub struct Checker {
 
 impl Checker {
     pub fn begin_section(&mut self, name: &'static str, share: Share, guard: &Arc<Guard>) {
+        trace(format_args!("begin {name}: {share:?} {guard:?}"));
         self.sections += 1;
         if !guard.is_held() {
             return; // an application would not start work under a lost guard

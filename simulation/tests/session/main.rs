@@ -3,7 +3,9 @@
 //! Start at `history`, which runs a random `workload` on one simulated `node` or a Redlock quorum
 //! of them. The `checker` panics on a violation.
 
+use std::fmt;
 use std::panic::catch_unwind;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use simulation::{LOCK_SCRIPT, mutate_script, seeds};
@@ -45,6 +47,14 @@ library_modules! {
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
+
+/// Prints an event, if a single history is being replayed.
+fn trace(event: fmt::Arguments) {
+    static IS_REPLAY: LazyLock<bool> = LazyLock::new(|| seeds(0).count() == 1);
+    if *IS_REPLAY {
+        println!("{event}");
+    }
+}
 
 fn up_to(limit: Duration) -> Duration {
     limit.mul_f64(fastrand::f64())

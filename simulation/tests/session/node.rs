@@ -12,7 +12,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep};
 
 use crate::protocol::{Event, LockInfo, codec};
-use crate::{MILLI, SECOND, one_in, pick, up_to};
+use crate::{MILLI, SECOND, one_in, pick, trace, up_to};
 
 const INSPECT_SCRIPT: &str = include_str!("../../../lua/inspect.v2.lua");
 
@@ -90,6 +90,8 @@ impl Node {
     pub fn execute(&self, call: &ScriptCall) -> Vec<String> {
         let mut server = self.server();
         let reply = server.eval(&self.script, &call.keys, &call.argv);
+        let (time, ScriptCall { keys, argv }) = (self.started.elapsed(), call);
+        trace(format_args!("{time:?} {keys:?} {argv:?} -> {reply:?}"));
         for message in take(&mut server.db.published) {
             self.publish(message);
         }
