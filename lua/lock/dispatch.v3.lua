@@ -11,6 +11,7 @@ local OPERATIONS = {
   renew = renew,
   assign = assign,
   keep = keep,
+  since = prepare_detach,
   detach = detach,
   release = release,
   ['end'] = revoke,

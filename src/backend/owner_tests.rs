@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::{BackendKind, BackendOptions};
 use crate::protocol::Operation::{
-    self, Acquire, Assign, Detach, Keep, PrepareResize, ReadSize, Reenter, Release, Renew, Resize,
-    Transfer, TryAcquire,
+    self, Acquire, Assign, Detach, Keep, PrepareDetach, PrepareResize, ReadSize, Reenter, Release,
+    Renew, Resize, Transfer, TryAcquire,
 };
-use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request, TokenHint};
+use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request};
 #[cfg(feature = "network")]
 use crate::support;
 use crate::support::time::with_timeout;
@@ -109,6 +109,21 @@ impl Clients {
         );
     }
 
+    async fn prepare_detach(&self, hold: &Request) -> Request {
+        let since = match self.call(PrepareDetach, hold).await {
+            Reply::Number(since) => Some(since),
+            _ => None,
+        };
+        Request {
+            since,
+            ..hold.clone()
+        }
+    }
+
+    async fn detach(&self, hold: &Request) -> Reply {
+        self.call(Detach, &self.prepare_detach(hold).await).await
+    }
+
     async fn prepare_resize(&self, lock: &str, limit: u32, permits: u32) -> Request {
         let request = request(lock, 0, Kind::Semaphore { limit }, None);
         let Reply::Number(number) = self.call(PrepareResize, &request).await else {
@@ -146,8 +161,10 @@ async fn assert_rules(url: &str) {
     }
     // Memory has no delayed requests.
     if !clients.is_redlock && !url.starts_with("memory:") {
-        assert_a_delayed_resize_is_refused(&clients).await;
+        assert_a_delayed_resize_is_ignored(&clients).await;
         assert_a_recreated_hold_is_not_detached(&clients).await;
+        assert_a_delayed_transfer_keeps_the_owner(&clients).await;
+        assert_a_delayed_acquire_keeps_permits_released(&clients).await;
     }
 }
 
@@ -244,9 +261,14 @@ async fn assert_resize_needs_the_same_limit(clients: &Clients) {
     assert_eq!(clients.call(Resize, &first).await, Reply::Size(1));
     let stray = clients.prepare_resize("resize", 4, 1).await;
     assert_eq!(clients.call(Resize, &stray).await, Reply::LimitMismatch(3));
+
+    let holder = request("held", 0, Kind::Semaphore { limit: 3 }, None);
+    assert!(clients.is_granted(Acquire, &holder).await);
+    let stray = clients.prepare_resize("held", 4, 0).await;
+    assert_eq!(clients.call(Resize, &stray).await, Reply::LimitMismatch(3));
 }
 
-async fn assert_a_delayed_resize_is_refused(clients: &Clients) {
+async fn assert_a_delayed_resize_is_ignored(clients: &Clients) {
     for (late, later) in [(0, 3), (0, 2), (5, 3), (3, 0)] {
         let lock = format!(r"it's \ {late} {later}");
         let in_flight = clients.prepare_resize(&lock, 3, late).await;
@@ -257,7 +279,11 @@ async fn assert_a_delayed_resize_is_refused(clients: &Clients) {
             assert_eq!(clients.call(Resize, &last).await, Reply::Size(later));
         }
         for delayed in [in_flight, repeated] {
-            assert_eq!(clients.call(Resize, &delayed).await, Reply::Busy, "{lock}");
+            assert_eq!(
+                clients.call(Resize, &delayed).await,
+                Reply::Size(late),
+                "{lock}"
+            );
             assert_eq!(clients.call(ReadSize, &last).await, Reply::Size(later));
         }
     }
@@ -274,25 +300,51 @@ async fn assert_a_delayed_resize_is_refused(clients: &Clients) {
 
 async fn assert_a_recreated_hold_is_not_detached(clients: &Clients) {
     for kind in [Kind::Write, Kind::Read] {
-        let lock = format!("recreated {kind:?}");
-        let hold = request(&lock, 0, kind, None);
-        let at_most = |token| Request {
-            token_hint: Some(TokenHint::AtMost(token)),
-            ..hold.clone()
-        };
-        let delayed = at_most(clients.token(Acquire, &hold).await);
+        let hold = request(&format!("recreated {kind:?}"), 0, kind, None);
+        assert_eq!(clients.call(PrepareDetach, &hold).await, Reply::NotHeld);
+        assert!(clients.is_granted(Acquire, &hold).await);
+        let delayed = clients.prepare_detach(&hold).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert!(clients.is_granted(Acquire, &hold).await, "a retry");
         assert!(clients.is_granted(Detach, &delayed).await);
         assert_eq!(clients.call(Release, &hold).await, Reply::Released);
-        let writer = request(&lock, 1, Kind::Write, None);
-        assert!(clients.is_granted(Acquire, &writer).await);
-        assert_eq!(clients.call(Release, &writer).await, Reply::Released);
 
         assert!(clients.is_granted(Acquire, &hold).await);
-        let Reply::Raised(token) = clients.call(Detach, &delayed).await else {
-            panic!("{lock}: the hold has moved");
-        };
-        assert!(clients.is_granted(Detach, &at_most(token)).await, "{lock}");
+        assert_eq!(clients.call(Detach, &delayed).await, Reply::NotHeld);
+        assert!(clients.is_granted(Renew, &hold).await, "it has not moved");
     }
+}
+
+async fn assert_a_delayed_transfer_keeps_the_owner(clients: &Clients) {
+    let of = |client, owner| request("transfer", client, Kind::Write, owner);
+    let hold = of(0, None);
+    assert!(clients.is_granted(Acquire, &hold).await && clients.is_granted(Keep, &hold).await);
+    let kept = hold.kept_ticket();
+    let resume = of(1, Some(&kept));
+    assert!(clients.is_granted(Transfer, &resume).await);
+    assert!(
+        clients
+            .is_granted(Assign, &owned_by(Some("ann"), &resume))
+            .await
+    );
+    assert!(clients.is_granted(Transfer, &resume).await);
+    assert!(clients.is_granted(Reenter, &of(0, Some("ann"))).await);
+}
+
+async fn assert_a_delayed_acquire_keeps_permits_released(clients: &Clients) {
+    let one_permit = |client| request("shrink", client, Kind::Semaphore { limit: 3 }, None);
+    let hold = Request {
+        permits: 3,
+        ..one_permit(0)
+    };
+    let token = clients.token(Acquire, &hold).await;
+    let shrink = Request {
+        permits: 2,
+        ..owned_by(Some(&hold.ticket), &hold)
+    };
+    assert!(clients.is_granted(Transfer, &shrink).await);
+    assert!(clients.is_granted(Acquire, &hold).await);
+    assert!(clients.token(TryAcquire, &one_permit(1)).await > token);
 }
 
 async fn assert_only_a_sole_hold_detaches(clients: &Clients) {
@@ -307,7 +359,7 @@ async fn assert_only_a_sole_hold_detaches(clients: &Clients) {
             clients.is_granted(Acquire, &outer).await && clients.is_granted(Acquire, &inner).await
         );
         for hold in [&outer, &inner] {
-            assert_eq!(clients.call(Detach, hold).await, Reply::Busy, "{lock}");
+            assert_eq!(clients.detach(hold).await, Reply::Busy, "{lock}");
             assert!(
                 clients.is_granted(Renew, hold).await,
                 "{lock}: the hold has moved"
@@ -315,9 +367,15 @@ async fn assert_only_a_sole_hold_detaches(clients: &Clients) {
         }
 
         assert_eq!(clients.call(Release, &outer).await, Reply::Released);
-        assert_eq!(clients.call(Detach, &outer).await, Reply::NotHeld, "{lock}");
-        assert!(clients.is_granted(Detach, &inner).await, "{lock}");
-        assert!(clients.is_granted(Detach, &inner).await, "{lock}: a retry");
+        assert_eq!(clients.detach(&outer).await, Reply::NotHeld, "{lock}");
+        assert!(
+            matches!(clients.detach(&inner).await, Reply::Granted(_)),
+            "{lock}"
+        );
+        assert!(
+            matches!(clients.detach(&inner).await, Reply::Granted(_)),
+            "{lock}: a retry"
+        );
         assert_eq!(clients.call(Renew, &inner).await, Reply::NotHeld, "{lock}");
         let resumed = request(lock, 0, inner_kind, Some(&inner.kept_ticket()));
         assert!(clients.is_granted(Transfer, &resumed).await, "{lock}");
@@ -335,7 +393,10 @@ async fn assert_only_a_sole_hold_detaches(clients: &Clients) {
     }
     tokio::time::sleep(Duration::from_millis(5)).await;
     for reader in readers.iter().rev() {
-        assert!(clients.is_granted(Detach, reader).await, "{reader:?}");
+        assert!(
+            matches!(clients.detach(reader).await, Reply::Granted(_)),
+            "{reader:?}"
+        );
     }
 }
 

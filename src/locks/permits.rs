@@ -84,7 +84,7 @@ impl Lock {
     /// # Cancel safety
     ///
     /// A call that is cancelled or returns [`LockError::Unavailable`] may still take effect, but it
-    /// never undoes a resize that was called afterwards.
+    /// never undoes a resize that starts after it has ended.
     ///
     /// # Examples
     ///
@@ -109,17 +109,11 @@ impl Lock {
             validate::semaphore_size(permits)?;
         }
         self.session().capabilities().require(Feature::Resize)?;
-        loop {
-            request.ticket = match self.send(Operation::PrepareResize, &request).await? {
-                Reply::Number(number) => self.size_ticket(number).into(),
-                other => return Err(unexpected(other)),
-            };
-            match self.send(Operation::Resize, &request).await? {
-                // A concurrent resize has overtaken this one.
-                Reply::Busy => {}
-                reply => return size_in(reply, &request).map(drop),
-            }
-        }
+        request.ticket = match self.send(Operation::PrepareResize, &request).await? {
+            Reply::Number(number) => self.size_ticket(number).into(),
+            other => return Err(unexpected(other)),
+        };
+        size_in(self.send(Operation::Resize, &request).await?, &request).map(drop)
     }
 
     fn semaphore_request(&self, method: &str) -> Result<Request, LockError> {

@@ -29,7 +29,7 @@ pub fn encode_request(request: &Request, text: &mut String) {
 pub fn encode_token_hint(hint: Option<TokenHint>) -> i64 {
     match hint {
         None => 0,
-        Some(TokenHint::AtLeast(token) | TokenHint::AtMost(token)) => token,
+        Some(TokenHint::AtLeast(token)) => token,
         Some(TokenHint::Match(token)) => -token,
     }
 }
@@ -64,7 +64,6 @@ fn parse_reply(text: &str, lease: Duration) -> Option<Reply> {
                 position: position.parse().ok()?,
             },
             ("limit", limit) => Reply::LimitMismatch(limit.parse().ok()?),
-            ("raised", token) => Reply::Raised(token.parse().ok()?),
             ("number", number) => Reply::Number(number.parse().ok()?),
             ("size", size) => Reply::Size(size.parse().ok()?),
             _ => return None,

@@ -19,9 +19,7 @@ pub enum Reply {
     LimitMismatch(u32),
     /// A semaphore's current size. In reply to an acquire, the request has become too large for it.
     Size(u32),
-    /// The ticket holds the lock with this token, which is higher than a `Detach` allows.
-    Raised(i64),
-    /// The number for the ticket of a resize.
+    /// What a `Resize` or `Detach` must carry, so that a delayed copy of it does no harm.
     Number(u64),
     /// The ticket does not hold the lock.
     NotHeld,

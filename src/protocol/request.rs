@@ -59,8 +59,6 @@ pub enum TokenHint {
     /// The token that another Redlock server granted to this ticket. The server issues the same
     /// one, unless its own token is higher or its clock is more than a second ahead.
     Match(i64),
-    /// A precondition of `Detach`, which a hold from after another holder's turn cannot meet.
-    AtMost(i64),
 }
 
 /// One attempt by one client to acquire one lock.
@@ -86,6 +84,8 @@ pub struct Request {
     /// The ticket has an owner, and its previous request was queued instead of re-entering.
     pub is_queued_owner: bool,
     pub token_hint: Option<TokenHint>,
+    /// For `Detach`: when the hold was granted, in the backend's own unit.
+    pub since: Option<u64>,
 }
 
 impl Request {
@@ -103,6 +103,7 @@ impl Request {
             is_relaxed: false,
             is_queued_owner: false,
             token_hint: None,
+            since: None,
         }
     }
 
@@ -121,15 +122,6 @@ impl Request {
     /// owner is owned by its ticket.
     pub fn owner_or_ticket(&self) -> &str {
         self.owner.as_deref().unwrap_or(&self.ticket)
-    }
-
-    /// Returns the token that [`TokenHint::AtMost`] allows.
-    #[allow(dead_code, reason = "only the SQL backends need it")]
-    pub fn max_token(&self) -> i64 {
-        match self.token_hint {
-            Some(TokenHint::AtMost(token)) => token,
-            _ => i64::MAX,
-        }
     }
 
     /// Returns the ticket's sequence number, or zero if it has none.
@@ -172,9 +164,11 @@ pub enum Operation {
     Assign,
     /// Turns a hold into a kept hold, which outlives its client and expires after the lease.
     Keep,
+    /// Replies with the number for [`Request::since`].
+    PrepareDetach,
     /// Like `Keep`, but replies `Busy` and changes nothing if the hold conflicts with another live
     /// one that is not kept. The client that resumed it would share the lock with that re-entry.
-    /// Replies `Raised` and changes nothing if the hold's token exceeds [`TokenHint::AtMost`].
+    /// Replies `NotHeld` if a delayed acquire has recreated the hold since [`Request::since`].
     Detach,
     /// Releases a hold or leaves the queue.
     Release,
@@ -186,9 +180,9 @@ pub enum Operation {
     /// more if needed to exceed that of the last `Resize`.
     PrepareResize,
     /// Makes `permits` the size of the semaphore that clients declare with `limit`. Zero is stored
-    /// as a hold of [`PAUSE_TICKET`](super::PAUSE_TICKET). Replies `Busy` if a ticket with a higher
-    /// number has set the size, and `LimitMismatch` if the semaphore is resized, or else held,
-    /// under another limit.
+    /// as a hold of [`PAUSE_TICKET`](super::PAUSE_TICKET). Replies `LimitMismatch` if the
+    /// semaphore is resized, or else held, under another limit. Unless the ticket's number exceeds
+    /// that of the last `Resize`, it changes nothing and counts as applied before that one.
     Resize,
     /// Reads a semaphore's current size.
     ReadSize,
@@ -210,6 +204,7 @@ impl Operation {
             Self::Renew => "renew",
             Self::Assign => "assign",
             Self::Keep => "keep",
+            Self::PrepareDetach => "since",
             Self::Detach => "detach",
             Self::Release => "release",
             Self::Revoke => "end",

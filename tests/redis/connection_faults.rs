@@ -1,4 +1,4 @@
-//! Broken connections, and requests or messages that are lost, late, duplicated or invalid.
+//! Broken connections, and requests or messages that are lost or invalid.
 
 use std::time::Duration;
 
@@ -107,99 +107,6 @@ async fn polling_recovers_from_a_lost_message() -> Result {
         .await?;
     assert_eq!(proxy.clear_faults(), 0);
 
-    Ok(())
-}
-
-/// A hold orphaned by a late request is released as soon as another client requests the lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Redis"]
-async fn late_or_duplicate_requests_do_not_affect_later_holds() -> Result {
-    let calls = [Fault::Duplicate, Fault::Stall]
-        .into_iter()
-        .flat_map(|fault| ["acquire", "release"].map(|call| (fault, call)));
-    try_join_all(calls.map(async |(fault, call)| {
-        let server = Server::start();
-        let proxy = Proxy::to(server.port());
-        let (one, other) = (connect(proxy.url()).await, connect(server.url()).await);
-        proxy.inject(call, fault, 1);
-        one.lock("a").await?.unlock().await?;
-        let again = one.lock("a").await?;
-        assert_eq!(proxy.replay().len(), 1);
-        assert!(
-            other.lock("a").try_lock().await?.is_none(),
-            "{fault:?} {call}"
-        );
-        again.unlock().await?;
-        proxy.replay();
-        within(SECOND + MARGIN, other.lock("a").lock())
-            .await?
-            .unlock()
-            .await?;
-        wait_until_no_locks(&other).await;
-        anyhow::Ok(())
-    }))
-    .await?;
-    Ok(())
-}
-
-/// The late acquire recreates the ticket's hold, and the late detach would give it to the handle.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Redis"]
-async fn late_requests_do_not_revive_an_expired_handle() -> Result {
-    let server = Server::start();
-    let proxy = Proxy::to(server.port());
-    let (one, other) = (connect(proxy.url()).await, connect(server.url()).await);
-    for lock in [one.rw_lock("a").write(), one.rw_lock("a").read()] {
-        proxy.inject("\r\nacquire\r\n", Fault::Duplicate, 1);
-        proxy.inject("\r\ndetach\r\n", Fault::Duplicate, 1);
-        let handle = lock.await?.detach(SECOND).await?;
-        other.rw_lock("a").write().await?.unlock().await?;
-        assert_eq!(proxy.replay().len(), 2);
-        assert_eq!(other.resume(&handle).await.err(), Some(LockError::Lost));
-        other.rw_lock("a").write().await?.unlock().await?;
-    }
-    Ok(())
-}
-
-/// A size never expires, so a late pause would block every waiter for good.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Redis"]
-async fn late_resize_does_not_replace_a_later_one() -> Result {
-    let cases = [Fault::Duplicate, Fault::Stall]
-        .into_iter()
-        .flat_map(|fault| [(0, 3), (0, 2), (5, 3), (3, 0)].map(|sizes| (fault, sizes)));
-    try_join_all(cases.map(async |(fault, (late, later))| {
-        let server = Server::start();
-        let proxy = Proxy::to(server.port());
-        let (one, other) = (connect(proxy.url()).await, connect(server.url()).await);
-        let pool = other.semaphore("a", 3);
-        proxy.inject("\r\nresize\r\n", fault, 1);
-        one.semaphore("a", 3).resize(late).await?;
-        pool.resize(later).await?;
-        assert_eq!(proxy.replay().len(), 1);
-        assert_eq!(pool.size().await?, later, "{fault:?} resize({late})");
-        anyhow::Ok(())
-    }))
-    .await?;
-    Ok(())
-}
-
-/// The cancelled call has never reached the server, so the later one finds no size to replace.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Redis"]
-async fn cancelled_pause_does_not_outlast_a_later_resize() -> Result {
-    let server = Server::start();
-    let proxy = Proxy::to(server.port());
-    let (one, other) = (connect(proxy.url()).await, connect(server.url()).await);
-    let (admin, pool) = (one.semaphore("a", 3), other.semaphore("a", 3));
-    proxy.inject("\r\nresize\r\n", Fault::Stall, usize::MAX);
-    tokio::select! {
-        result = admin.resize(0) => panic!("the request was not stalled: {result:?}"),
-        () = eventually("the request is sent", || proxy.captured() > 0) => {}
-    }
-    pool.resize(3).await?;
-    assert!(!proxy.replay().is_empty());
-    assert_eq!(pool.size().await?, 3);
     Ok(())
 }
 

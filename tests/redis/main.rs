@@ -31,6 +31,7 @@ mod degraded_topologies;
 mod fair_pool;
 mod foreign_data;
 mod idle_waiters;
+mod late_requests;
 mod lazy;
 mod many_names;
 mod network;

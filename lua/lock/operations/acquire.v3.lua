@@ -36,6 +36,7 @@ local function grant_to_caller(lock, request, head)
   -- At maxmemory, only an exclusive lock on a name that is not in use fails.
   if is_retry then
     redis.call('HDEL', lock.key, request.ticket)
+    request.permits = is_retry.permits -- some may have been released since
   elseif request.permits ~= ALL_PERMITS or state.holder_count > 0 or next(state.liveness_leases) then
     redis.call('LREM', lock.queue_key, '1', request.entry)
   end

@@ -3,9 +3,10 @@
   resize    sets the size of the semaphore that clients declare with the request's limit
   size      reads that size
 
-  A size has no lease that would undo a delayed request, so `resize` stores its ticket's number and
-  refuses lower ones. The numbers follow the server's clock, which also orders a later resize after
-  one that is still in flight. The declared size is stored too, for a day.
+  A size has no lease that would undo a delayed request. So `resize` stores its ticket's number, and
+  then only a higher one changes the size: the others count as applied and already replaced. The
+  numbers follow the server's clock, which also orders a resize after one that is still in flight.
+  The declared size is stored too, for a day.
 
   A size of zero is stored as a hold that leaves no permit, which makes every version of the script
   queue requests instead of rejecting them. It exceeds the limit, because an exclusive hold would
@@ -17,7 +18,6 @@
   Replies:
     number <n>      (`prepare`)
     size <permits>
-    busy            a later resize has been applied (`resize`)
     limit <limit>   the semaphore is resized or held under this other limit (`resize`)
 
   Messages:
@@ -32,9 +32,11 @@ local function read_size(lock, request)
   return 'size ' .. (pause and pause.limit == request.limit and '0' or size_for(state, request))
 end
 
+-- Returns the number of the last resize, and the value that stores it.
 local function last_resize(lock)
-  local stored = parse_hold(SIZE_FIELD, redis.call('HMGET', lock.key, SIZE_FIELD)[1])
-  return stored and tonumber(stored.since) or 0
+  local value = redis.call('HMGET', lock.key, SIZE_FIELD)[1]
+  local stored = parse_hold(SIZE_FIELD, value)
+  return stored and tonumber(stored.since) or -1, value
 end
 
 local function prepare_resize(lock)
@@ -46,11 +48,6 @@ local function resize(lock, request)
   -- Stands in for no expiry. Every version of the script would put a TTL on a hash that has none.
   local CENTURY = 36500 * DAY
 
-  local number = request.ticket:match(':(%d+)')
-  if tonumber(number) < last_resize(lock) then
-    return 'busy'
-  end
-
   local state = load_state(lock)
   -- A lock stores one size. Replacing that of another limit would lift it for the other clients.
   local override = state.resized or state.holds[PAUSE_TICKET]
@@ -60,7 +57,14 @@ local function resize(lock, request)
     return 'limit ' .. limit
   end
 
+  local number, last_number, last_value = request.ticket:match(':(%d+)'), last_resize(lock)
   delete_field(lock, SIZE_FIELD) -- also for maxmemory
+  if tonumber(number) <= last_number then
+    redis.call('HSET', lock.key, SIZE_FIELD, last_value) -- so that a retry also waits for the replicas
+    hand_off(lock, queue_head(lock), request.token_floor)
+    return 'size ' .. request.permits
+  end
+
   if override then
     delete_field(lock, PAUSE_TICKET)
     redis.call('PEXPIRE', lock.key, format_int(DAY + HASH_TTL)) -- outlasts every lease

@@ -23,7 +23,7 @@ local function transfer(lock, request)
       ticket = request.ticket,
       permits = tonumber(request.permits) < tonumber(source.permits) and request.permits or source.permits,
       limit = source.limit,
-      owner = '',
+      owner = source.ticket == request.ticket and source.owner or '', -- from an `assign` since then
       since = source.since,
     }, request.lease)
   end

@@ -116,13 +116,13 @@ fn fast_paths_respect_grace_periods_and_pauses() {
     for seed in seeds(5) {
         let mut rng = Rng::with_seed(seed);
         let mut calls = requests(seed);
-        for Call { argv, .. } in &mut calls {
+        for (index, Call { argv, .. }) in calls.iter_mut().enumerate() {
             for argument in argv.iter_mut() {
                 *argument = argument.replace(':', ":0");
             }
             if argv[0] == "enter" && argv[2].split(' ').nth(1) == Some("3") {
                 argv[0] = "resize".to_owned();
-                argv[1] = "a:0".to_owned();
+                argv[1] = format!("a:{index}");
                 argv[2] = format!("{} 3 0 ", rng.u8(..4));
             }
         }

@@ -43,7 +43,7 @@ impl Operations {
             Operation::TryAcquire | Operation::Reenter => self.acquire(request, IfBusy::Fail).await,
             Operation::Renew => self.renew(request).await,
             Operation::Assign => Err(self.coordinator.capabilities().unsupported(Feature::Assign)),
-            Operation::Detach | Operation::Transfer => Err(self
+            Operation::PrepareDetach | Operation::Detach | Operation::Transfer => Err(self
                 .coordinator
                 .capabilities()
                 .unsupported(Feature::Transfer)),

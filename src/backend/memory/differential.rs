@@ -310,7 +310,13 @@ impl Harness {
             }
         };
         let name = operation.wire_name();
-        let args = ["2", key, &queue, name, &request.ticket, &encoded, "0"];
+        let mut floor = "0".to_owned();
+        if operation == Detach {
+            let prepare = ["2", key, &queue, "since", &request.ticket, &encoded, "0"];
+            let reply = self.eval(&scripts::LOCK, &prepare).text();
+            floor = reply.strip_prefix("number ").unwrap_or("0").to_owned();
+        }
+        let args = ["2", key, &queue, name, &request.ticket, &encoded, &floor];
         let reply = match self.eval(&scripts::LOCK, &args) {
             resp::Reply::Array(batch) => batch[0].text(),
             reply => reply.text(),
@@ -358,7 +364,6 @@ fn encode_reply(reply: Reply) -> String {
         Reply::NotHeld => "gone".to_owned(),
         Reply::Released => "done".to_owned(),
         Reply::Size(size) => format!("size {size}"),
-        Reply::Raised(token) => format!("raised {token}"),
         Reply::Number(number) => format!("number {number}"),
     }
 }

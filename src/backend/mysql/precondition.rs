@@ -5,9 +5,7 @@
 
 use super::connection::Connection;
 use super::keys::literal;
-use crate::protocol::{
-    ALL_PERMITS, BackendError, Operation, PAUSE_TICKET, Request, Result, TokenHint, codec,
-};
+use crate::protocol::{ALL_PERMITS, BackendError, Operation, PAUSE_TICKET, Request, Result, codec};
 
 /// How long a pause lasts, in microseconds.
 const CENTURY: u64 = 36_500 * 24 * 60 * 60 * 1_000_000;
@@ -24,12 +22,15 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
         )
     };
     let body = match operation {
+        Operation::PrepareDetach => format!(
+            "SELECT COALESCE(CONCAT('number ', ({})), 'gone') INTO @reply",
+            since(key, request),
+        ),
         Operation::Detach => {
-            let (reentered, raised) = (reentered(key, request), raised(key, request));
-            unless(
-                format!("COALESCE(({reentered}), ({raised}))"),
-                Operation::Keep,
-            )
+            let (since, expected) = (since(key, request), request.since.unwrap_or_default());
+            let reentered = reentered(key, request);
+            let refusal = format!("IF(({since}) <> {expected}, 'gone', ({reentered}))");
+            unless(refusal, Operation::Keep)
         }
         Operation::PrepareResize => prepare_resize(key),
         Operation::Resize => resize(key, request),
@@ -87,14 +88,13 @@ fn serialized(key: &str, request: &Request, body: &str) -> String {
 /// Executes the stored operation that the expression `operation` names, and sets `@reply`.
 fn dispatch(operation: &str, key: &str, request: &Request) -> String {
     let Request { permits, limit, .. } = request;
-    let floor = (request.token_hint).filter(|hint| !matches!(hint, TokenHint::AtMost(_)));
     format!(
         "CALL lockwright_dispatch_v1({operation}, {}, {}, {}, {permits}, {limit}, {}, 0, {}, 0, @now, @reply)",
         literal(key),
         literal(&*request.ticket),
         literal(request.owner_or_ticket()),
         request.lease.as_micros(),
-        codec::encode_token_hint(floor),
+        codec::encode_token_hint(request.token_hint),
     )
 }
 
@@ -135,14 +135,13 @@ fn reentered(key: &str, request: &Request) -> String {
     )
 }
 
-/// Selects `raised <token>` if the ticket holds the lock under a higher token than it allows.
-fn raised(key: &str, request: &Request) -> String {
+/// Selects when the ticket's live hold was granted.
+fn since(key: &str, request: &Request) -> String {
     format!(
-        "SELECT CONCAT('raised ', token) FROM lockwright_locks JOIN lockwright_holds USING (lock_name)
-        WHERE lock_name = {key} AND ticket = {ticket} AND token > {max} AND expires_at > @now",
-        key = literal(key),
-        ticket = literal(&*request.ticket),
-        max = request.max_token(),
+        "SELECT acquired_at FROM lockwright_holds
+        WHERE lock_name = {} AND ticket = {} AND expires_at > @now",
+        literal(key),
+        literal(&*request.ticket),
     )
 }
 
@@ -152,15 +151,20 @@ fn resize_row(key: &str) -> String {
     literal(format!("size {key}"))
 }
 
+/// Returns an expression for the number of the last resize.
+fn last_resize(key: &str) -> String {
+    let row = resize_row(key);
+    format!("COALESCE((SELECT token FROM lockwright_fenced WHERE name = {row}), -1)")
+}
+
 fn prepare_resize(key: &str) -> String {
-    format!(
-        "SELECT CONCAT('number ', GREATEST(@now, COALESCE(MAX(token), 0) + 1)) INTO @reply
-        FROM lockwright_fenced WHERE name = {}",
-        resize_row(key),
-    )
+    let last = last_resize(key);
+    format!("SELECT CONCAT('number ', GREATEST(@now, {last} + 1)) INTO @reply")
 }
 
 /// Removes any pause, and sets the size. For zero, that is the declared size under a new pause.
+///
+/// A request that changes nothing still counts a write, so that it waits for replication.
 fn resize(key: &str, request: &Request) -> String {
     let Request { permits, limit, .. } = *request;
     let stored = Request {
@@ -168,14 +172,13 @@ fn resize(key: &str, request: &Request) -> String {
         ..request.clone()
     };
     format!(
-        "SELECT IF(MAX(token) > {number}, 'busy', ({refusal})) INTO @refusal
-            FROM lockwright_fenced WHERE name = {row};
+        "SELECT ({refusal}) INTO @refusal;
+        SELECT @refusal IS NULL AND {number} > {last} INTO @applies;
         INSERT INTO lockwright_fenced (name, token, write_count)
             SELECT {row}, {number}, 1 FROM DUAL WHERE @refusal IS NULL
-            ON DUPLICATE KEY UPDATE token = {number};
-        SET @pauses = {permits} = 0 AND @refusal IS NULL;
-        DELETE FROM lockwright_holds
-            WHERE lock_name = {key} AND ticket = '{PAUSE_TICKET}' AND @refusal IS NULL;
+            ON DUPLICATE KEY UPDATE token = GREATEST(token, {number}), write_count = write_count + 1;
+        SET @pauses = {permits} = 0 AND @applies;
+        DELETE FROM lockwright_holds WHERE lock_name = {key} AND ticket = '{PAUSE_TICKET}' AND @applies;
         SELECT COUNT(*) INTO @holds FROM lockwright_holds WHERE lock_name = {key} AND expires_at > @now;
         UPDATE lockwright_locks SET permit_limit = {limit}
             WHERE lock_name = {key} AND @pauses AND @holds = 0;
@@ -189,9 +192,10 @@ fn resize(key: &str, request: &Request) -> String {
         {resize};
         SET @reply = COALESCE(CAST(@refusal AS BINARY), CAST('size {permits}' AS BINARY))",
         number = request.number(),
+        last = last_resize(key),
         row = resize_row(key),
         refusal = other_limit(key, limit),
-        resize = dispatch("IF(@refusal IS NULL, 'resize', 'size')", key, &stored),
+        resize = dispatch("IF(@applies, 'resize', 'size')", key, &stored),
         key = literal(key),
     )
 }

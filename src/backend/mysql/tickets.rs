@@ -31,7 +31,7 @@ impl Tickets {
                 self.holds.remove(ticket);
                 return;
             }
-            (Operation::Detach, Reply::Busy | Reply::Raised(_)) => return,
+            (Operation::PrepareDetach, _) | (Operation::Detach, Reply::Busy) => return,
             (Operation::Transfer, _) => self.forget(request.owner_or_ticket()),
             _ => {}
         }

@@ -63,7 +63,7 @@ impl Maintenance {
         self.activity.notify_one();
         let is_holding = match reply {
             Reply::Granted(_) => !operation.keeps_hold(),
-            Reply::Busy | Reply::Raised(_) => operation == Operation::Detach,
+            Reply::Busy => operation == Operation::Detach,
             _ => false,
         };
         if is_holding && self.connection.info().is_some_and(|info| !info.is_direct) {

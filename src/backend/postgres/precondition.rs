@@ -1,4 +1,5 @@
-//! The rules that the schema's functions lack: preconditions, pauses, `Assign` and exclusive re-entry.
+//! The rules that the schema's functions lack: preconditions, pauses, `Assign`, exclusive re-entry,
+//! and the protection against delayed requests.
 //!
 //! The client sends the rule and the operation in one message, which the server runs as one
 //! transaction. It therefore never waits for the client, and needs no new function, which a role
@@ -14,12 +15,21 @@ pub fn statements(operation: Operation, key: &str, request: &Request) -> Option<
         format!("SELECT coalesce(({refusal}), {call})")
     };
     let body = match operation {
+        Operation::PrepareDetach => {
+            format!(
+                "SELECT coalesce('number ' || ({}), 'gone')",
+                since(key, request)
+            )
+        }
         Operation::Detach => {
-            let (reentered, raised) = (reentered(key, request), raised(key, request));
+            let (recreated, reentered) = (recreated(key, request), reentered(key, request));
             unless(
-                format!("coalesce(({reentered}), ({raised}))"),
+                format!("coalesce({recreated}, ({reentered}))"),
                 Operation::Keep,
             )
+        }
+        Operation::Transfer if request.owner_or_ticket() != &*request.ticket => {
+            resume(key, request)
         }
         Operation::PrepareResize => prepare_resize(key),
         Operation::Resize => resize(key, request),
@@ -106,14 +116,29 @@ fn reentered(key: &str, request: &Request) -> String {
     )
 }
 
-/// Selects `raised <token>` if the hold has a higher token than the request allows.
-fn raised(key: &str, request: &Request) -> String {
+/// Selects when the ticket's live hold was granted, in microseconds.
+fn since(key: &str, request: &Request) -> String {
     format!(
-        "SELECT 'raised ' || max(token) FROM lockwright.ticket
-        WHERE lock = {key} AND ticket = {ticket} AND token > {max} AND ends > clock_timestamp()",
+        "SELECT (extract(epoch FROM max(since)) * 1000000)::bigint FROM lockwright.ticket
+        WHERE lock = {key} AND ticket = {ticket} AND token IS NOT NULL AND ends > clock_timestamp()",
         key = literal(key),
         ticket = literal(&request.ticket),
-        max = request.max_token(),
+    )
+}
+
+/// Returns an expression that is `gone` if the ticket has another hold than the request means.
+fn recreated(key: &str, request: &Request) -> String {
+    let (since, expected) = (since(key, request), request.since.unwrap_or_default());
+    format!("CASE WHEN ({since}) <> {expected} THEN 'gone' END")
+}
+
+/// Only renews a hold that has already moved, because a transfer would reset its owner.
+fn resume(key: &str, request: &Request) -> String {
+    format!(
+        "SELECT CASE WHEN ({}) IS NULL THEN {} ELSE {} END",
+        since(key, request),
+        call(Operation::Transfer, key, request),
+        call(Operation::Renew, key, request),
     )
 }
 
@@ -135,32 +160,31 @@ fn prepare_resize(key: &str) -> String {
 }
 
 /// Removes any pause, and sets the size. For zero, that is the declared size under a new pause.
+///
+/// A request that changes nothing still writes the number, so that it waits for the standbys.
 fn resize(key: &str, request: &Request) -> String {
     let Request { permits, limit, .. } = *request;
-    let (number, lock) = (request.number(), literal(key));
-    let refusal = format!(
-        "CASE WHEN ({}) > {number} THEN 'busy' ELSE ({}) END",
-        last_resize(key),
-        other_limit(key, limit),
-    );
+    let (number, refusal, lock) = (request.number(), other_limit(key, limit), literal(key));
+    let last = format!("coalesce(({}), -1)", last_resize(key));
+    let applies = format!("({refusal}) IS NULL AND {number} > {last}");
     let stored = Request {
         permits: if permits == 0 { limit } else { permits },
         ..request.clone()
     };
     let call = call(Operation::Resize, key, &stored);
     format!(
-        "INSERT INTO lockwright.fenced
-        SELECT 'size ' || {lock}, {limit}, '{number}', '', {limit} WHERE ({refusal}) IS NULL
-        ON CONFLICT (name) DO UPDATE SET value = excluded.value;
-        DELETE FROM lockwright.ticket
-        WHERE lock = {lock} AND ticket = '{PAUSE_TICKET}' AND ({refusal}) IS NULL;
+        "DELETE FROM lockwright.ticket WHERE lock = {lock} AND ticket = '{PAUSE_TICKET}' AND {applies};
         SELECT lockwright.tell_v1('wanted', hold, NULL) FROM lockwright.ticket hold
-        WHERE {permits} = 0 AND lock = {lock} AND token IS NOT NULL;
+        WHERE {permits} = 0 AND lock = {lock} AND token IS NOT NULL AND {applies};
         INSERT INTO lockwright.ticket (lock, ticket, permits, total, owner, lease, token, ends)
         SELECT {lock}, '{PAUSE_TICKET}', {limit} + 1, {limit}, '{PAUSE_TICKET}', interval '0', 0,
             clock_timestamp() + interval '100 years'
-        WHERE {permits} = 0 AND ({refusal}) IS NULL;
-        SELECT coalesce(({refusal}), CASE WHEN {call} IS NOT NULL THEN 'size {permits}' END)"
+        WHERE {permits} = 0 AND {applies};
+        SELECT {call} WHERE {applies};
+        UPDATE lockwright.fenced SET value = greatest({number}, {last})
+        WHERE name = 'size ' || {lock} AND ({refusal}) IS NULL;
+        SELECT lockwright.require_durable_commit_v2();
+        SELECT coalesce(({refusal}), 'size {permits}')"
     )
 }
 

@@ -50,7 +50,7 @@ pub const LOCK_V1: &str = "SELECT reply, set_config('synchronous_commit',
         CASE setting WHEN 'remote_apply' THEN setting ELSE 'on' END, true)
     FROM (
         SELECT setting, CASE
-            WHEN $1 IN ('assign', 'detach', 'transfer', 'prepare', 'resize') THEN 'unsupported'
+            WHEN $1 IN ('assign', 'since', 'detach', 'transfer', 'prepare', 'resize') THEN 'unsupported'
             WHEN $1 = 'size' THEN 'size ' || $5
             WHEN $1 = 'enter' AND NOT EXISTS (
                 SELECT FROM lockwright.ticket WHERE lock = $2 AND owner = $7

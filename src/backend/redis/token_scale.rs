@@ -34,7 +34,6 @@ impl TokenScale {
         let divide = |token| (token + self.0 - 1) / self.0;
         match hint {
             TokenHint::AtLeast(token) => TokenHint::AtLeast(divide(token)),
-            TokenHint::AtMost(token) => TokenHint::AtMost(divide(token)),
             TokenHint::Match(token) => TokenHint::Match(divide(token)),
         }
     }

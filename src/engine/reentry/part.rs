@@ -194,7 +194,7 @@ impl GuardPart {
             return Err(LockError::Lost);
         }
         let session = &holding.session;
-        if let Some(mut copy) = holding.kept_copy()
+        if let Some(mut copy) = holding.take_kept_copy()
             && copy.extend(session, self.view.kind, duration).await?
         {
             holding.set_kept_copy(copy);

@@ -76,8 +76,8 @@ impl LockState {
             Operation::Release => self.release(caller),
             Operation::Revoke => self.revoke(caller.ticket()),
             Operation::Transfer => self.transfer(caller),
-            // No request is delayed here, so resizes need no order.
-            Operation::PrepareResize => Reply::Number(0),
+            // No request is delayed here.
+            Operation::PrepareDetach | Operation::PrepareResize => Reply::Number(0),
             Operation::Resize => self.resize(&caller.request),
             Operation::ReadSize if self.paused_limit() == Some(caller.request.limit) => {
                 Reply::Size(0)
@@ -543,7 +543,7 @@ impl Entry {
     fn token_floor(&self) -> i64 {
         match self.request.token_hint {
             Some(TokenHint::AtLeast(floor)) => floor,
-            Some(TokenHint::Match(_) | TokenHint::AtMost(_)) | None => 0,
+            Some(TokenHint::Match(_)) | None => 0,
         }
     }
 

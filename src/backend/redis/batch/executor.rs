@@ -40,10 +40,16 @@ impl LockCommand {
         }
     }
 
-    fn extends_hold(self) -> bool {
+    fn needs_only_the_hold(self) -> bool {
         matches!(
             self,
-            Self::Apply(Operation::Renew | Operation::Assign | Operation::Keep | Operation::Detach)
+            Self::Apply(
+                Operation::Renew
+                    | Operation::Assign
+                    | Operation::Keep
+                    | Operation::PrepareDetach
+                    | Operation::Detach
+            )
         )
     }
 }
@@ -102,7 +108,7 @@ impl Executor {
         }
         let item = |&(command, request)| self.item(command, request, client_floor);
         encode::write_arguments(requests.iter().map(item), &mut call.command);
-        if matches!(requests, [(command, _)] if command.extends_hold()) {
+        if matches!(requests, [(command, _)] if command.needs_only_the_hold()) {
             call.route = Route::FollowFirstKey;
         }
         call
@@ -110,11 +116,13 @@ impl Executor {
 
     fn item<'a>(&self, command: LockCommand, request: &'a Request, client_floor: i64) -> Item<'a> {
         let hint = request.token_hint;
-        let uses_hint = command.extends_hold() || matches!(hint, Some(TokenHint::Match(_)));
+        let uses_hint = command.needs_only_the_hold() || matches!(hint, Some(TokenHint::Match(_)));
         Item {
             operation: command.wire_name(request),
             request,
-            token_floor: if uses_hint {
+            token_floor: if let Some(since) = request.since {
+                since.cast_signed()
+            } else if uses_hint {
                 codec::encode_token_hint(hint.map(|hint| self.token_scale.to_stored(hint)))
             } else {
                 client_floor
@@ -147,15 +155,13 @@ impl Executor {
         if let Reply::Granted(grant) = &mut reply {
             // A token that came from the floor does not raise it. Otherwise a client that locks
             // many names would run ahead of the server's clock.
-            if command.extends_hold() || grant.token > item.token_floor {
+            if command.needs_only_the_hold() || grant.token > item.token_floor {
                 self.token_floor
                     .fetch_max(grant.token + TOKENS_PER_GRANT, Relaxed);
             }
             grant.token = self.token_scale.apply(grant.token);
             // Without events, a holder would not learn of waiters.
             grant.is_contended |= self.polling.is_enabled();
-        } else if let Reply::Raised(token) = &mut reply {
-            *token = self.token_scale.apply(*token);
         }
         Ok(reply)
     }

@@ -80,7 +80,7 @@ impl Backend for Quorum {
                 acquire::acquire(members, operation, request).await
             }
             Operation::Renew | Operation::Assign => hold::renew(members, operation, request).await,
-            Operation::Detach | Operation::Transfer => {
+            Operation::PrepareDetach | Operation::Detach | Operation::Transfer => {
                 Err(CAPABILITIES.unsupported(Feature::Transfer))
             }
             Operation::PrepareResize | Operation::Resize | Operation::ReadSize => {

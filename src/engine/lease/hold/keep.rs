@@ -1,6 +1,6 @@
 //! Kept holds, which outlive their client and expire after a fixed time.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -8,13 +8,14 @@ use tokio::time::{Instant, sleep};
 use super::Hold;
 use crate::engine::session::{RETRY_DELAY, Session};
 use crate::error::{LockError, LossReason};
-use crate::protocol::{BackendError, Kind, MAX_LEASE, Operation, Reply, Request, TokenHint};
+use crate::protocol::{BackendError, Kind, MAX_LEASE, Operation, Reply, Request};
 
 /// A kept hold that later guards of the same holder can extend.
-#[derive(Clone)]
 pub struct KeptCopy {
     request: Request,
     expires_at: Instant,
+    /// The requests without a reply. Each could still arrive, and undo an extension.
+    unanswered: u32,
 }
 
 impl Hold {
@@ -28,8 +29,6 @@ impl Hold {
         let ticket = &self.ticket;
         let mut request = Request {
             lease: duration.min(MAX_LEASE),
-            // A resumed lock continues under this token, so no other holder may have had a turn.
-            token_hint: (operation == Operation::Detach).then_some(TokenHint::AtMost(self.token)),
             ..ticket.request.clone()
         };
         let lease_end = ticket.now() + ticket.remaining();
@@ -38,27 +37,29 @@ impl Hold {
         if !ticket.end() {
             return Err(LockError::Lost);
         }
-        let mut may_have_moved = false;
+        let mut unanswered = 0;
         let reason = loop {
             if ticket.now() >= lease_end || self.session.is_runtime_gone() {
                 break LossReason::Expired;
             }
-            match self.session.backend.call(operation, &request).await {
+            let step = match operation {
+                Operation::Detach if request.since.is_none() => Operation::PrepareDetach,
+                _ => operation,
+            };
+            match self.session.backend.call(step, &request).await {
+                Ok(Reply::Number(since)) => request.since = Some(since),
                 Ok(Reply::Granted(_)) => {
                     return Ok(KeptCopy {
                         expires_at: ticket.now() + request.lease,
                         request,
+                        unanswered,
                     });
                 }
                 Ok(Reply::Busy) => return Err(Self::reentered(&request.lock)),
-                // The lease has been unbroken, so a multi-lock or this client has raised the token.
-                Ok(Reply::Raised(token)) if !may_have_moved => {
-                    request.token_hint = Some(TokenHint::AtMost(token));
-                }
                 Ok(_) => break LossReason::Forgotten,
                 Err(BackendError::Transient(_)) => {
-                    may_have_moved = true;
-                    sleep(RETRY_DELAY).await
+                    unanswered += 1;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -76,23 +77,28 @@ impl Hold {
 }
 
 impl KeptCopy {
-    /// Makes the hold last for at least `duration`. Returns `false` if it has expired or has another
-    /// mode than `kind`.
+    /// Makes the hold last for at least `duration`. Returns `false` if it has expired, has another
+    /// mode than `kind`, or could be shortened by a delayed request.
     pub async fn extend(
         &mut self,
         session: &Session,
         kind: Kind,
         duration: Duration,
     ) -> Result<bool, LockError> {
-        if (kind == Kind::Read) != (self.request.kind == Kind::Read) {
+        if self.unanswered > 0 || (kind == Kind::Read) != (self.request.kind == Kind::Read) {
             return Ok(false);
         }
         let now = session.backend.clock()();
         self.expires_at = self.expires_at.max(now + duration.min(MAX_LEASE));
         self.request.lease = self.expires_at - now;
+        let attempts = AtomicU32::new(0);
         let reply = session
-            .with_retry(|backend| backend.call(Operation::Keep, &self.request))
+            .with_retry(|backend| {
+                attempts.fetch_add(1, Relaxed);
+                backend.call(Operation::Keep, &self.request)
+            })
             .await?;
+        self.unanswered = attempts.into_inner() - 1;
         Ok(matches!(reply, Reply::Granted(_)))
     }
 }

@@ -211,8 +211,9 @@ impl Holding {
         }
     }
 
-    pub fn kept_copy(&self) -> Option<KeptCopy> {
-        self.state().kept_copy.as_deref().cloned()
+    /// Takes the copy, so that no request overtakes a concurrent or cancelled extension.
+    pub fn take_kept_copy(&self) -> Option<KeptCopy> {
+        self.state().kept_copy.take().map(|copy| *copy)
     }
 
     pub fn set_kept_copy(&self, copy: KeptCopy) {
