@@ -15,7 +15,7 @@
     terms         <permits> <limit> <lease ms> <owner>. An empty owner is not reentrant. A leading
                   zero on the lease requests short waiter timeouts
     token floor   a lower bound for a new fencing token. A negative value is the negated token that
-                  another Redlock server has issued. `detach` uses it for another purpose
+                  another Redlock server has issued. For `detach`, the reply to `since`
     ticket...     one for each further request of the group
 
   Reply:

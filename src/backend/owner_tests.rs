@@ -1,5 +1,5 @@
-//! Exclusive re-entry, `Assign`, `Detach` and `Resize` on every backend that supports them. The SQL backends
-//! run with no more than the documented privileges.
+//! Exclusive re-entry, `Assign`, `Detach`, `Resize` and delayed requests, on every backend that
+//! supports them. The SQL backends run with no more than the documented privileges.
 
 use std::time::Duration;
 
@@ -368,14 +368,9 @@ async fn assert_only_a_sole_hold_detaches(clients: &Clients) {
 
         assert_eq!(clients.call(Release, &outer).await, Reply::Released);
         assert_eq!(clients.detach(&outer).await, Reply::NotHeld, "{lock}");
-        assert!(
-            matches!(clients.detach(&inner).await, Reply::Granted(_)),
-            "{lock}"
-        );
-        assert!(
-            matches!(clients.detach(&inner).await, Reply::Granted(_)),
-            "{lock}: a retry"
-        );
+        let detach = clients.prepare_detach(&inner).await;
+        assert!(clients.is_granted(Detach, &detach).await, "{lock}");
+        assert!(clients.is_granted(Detach, &detach).await, "{lock}: a retry");
         assert_eq!(clients.call(Renew, &inner).await, Reply::NotHeld, "{lock}");
         let resumed = request(lock, 0, inner_kind, Some(&inner.kept_ticket()));
         assert!(clients.is_granted(Transfer, &resumed).await, "{lock}");

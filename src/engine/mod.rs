@@ -48,7 +48,7 @@ pub use local::cached_read::CachedRead;
 pub use local::claim::Claim;
 #[cfg(feature = "cli")]
 pub use multi::unify_tokens;
-pub use multi::{Complete, KeptName, acquire_all, acquire_any, resume};
+pub use multi::{Complete, KeptName, MAX_CONCURRENT_REQUESTS, acquire_all, acquire_any, resume};
 pub use reentry::call_path::{Call, Frames};
 pub use reentry::holding::TokenGroup;
 pub use reentry::load::{Awaited, Load};

@@ -5,13 +5,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
 use super::election::Election;
 use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
-use crate::engine::{self, Acquire, Complete, HoldView, KeptName, LockTable};
+use crate::engine::{
+    self, Acquire, Complete, HoldView, KeptName, LockTable, MAX_CONCURRENT_REQUESTS,
+};
 use crate::error::LockError;
 use crate::protocol::{Feature, Kind, TicketTags};
 use crate::runtime::with_timers;
@@ -85,7 +87,11 @@ impl Guard {
         }
         let (view, token) = (self.parts[0].view().clone(), self.token());
         let (permits, lease) = (view.permits(), view.lease());
-        let detach = join_all(self.parts.into_iter().map(|part| part.detach(time)));
+        // A name is renewed until its turn comes.
+        let parts: Vec<_> = (self.parts.into_iter().map(|part| part.detach(time))).collect();
+        let detach = stream::iter(parts)
+            .buffered(MAX_CONCURRENT_REQUESTS)
+            .collect::<Vec<_>>();
         let kept = commit_kept(with_timers(pin!(detach)).await.into_iter())?;
         Ok(Detached {
             kind: view.kind,

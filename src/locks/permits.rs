@@ -84,7 +84,7 @@ impl Lock {
     /// # Cancel safety
     ///
     /// A call that is cancelled or returns [`LockError::Unavailable`] may still take effect, but it
-    /// never undoes a resize that starts after it has ended.
+    /// never undoes a resize that starts after it has ended, unless the server's clock moves back.
     ///
     /// # Examples
     ///

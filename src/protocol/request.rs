@@ -168,7 +168,7 @@ pub enum Operation {
     PrepareDetach,
     /// Like `Keep`, but replies `Busy` and changes nothing if the hold conflicts with another live
     /// one that is not kept. The client that resumed it would share the lock with that re-entry.
-    /// Replies `NotHeld` if a delayed acquire has recreated the hold since [`Request::since`].
+    /// Replies `NotHeld` if [`Request::since`] is that of an earlier hold of the ticket.
     Detach,
     /// Releases a hold or leaves the queue.
     Release,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use lockwright::{LockError, Owner};
 use tokio::time::Instant;
 
@@ -117,4 +118,23 @@ pub async fn read_can_be_kept_while_a_writer_waits(backend: &Backend) -> Result 
         "the kept read should still block writers"
     );
     Ok(writer.unlock().await?)
+}
+
+pub async fn reentries_extend_one_kept_hold(backend: &Backend) -> Result {
+    let [one, other] = backend.clients().await;
+    let lock = one.lock("a");
+    let keep = async |hours| lock.lock().await?.keep_for(hours * HOUR).await;
+    let extend = async |_| {
+        keep(1).await?;
+        try_join_all([4, 2, 3].map(keep)).await?;
+        // The kept hold and the caller's.
+        assert_eq!(other.inspect("a").await?[0].holders.len(), 2);
+        let _cancelled = keep(1).now_or_never();
+        keep(8).await
+    };
+    lock.with(extend).await??;
+    let holders = other.inspect("a").await?.remove(0).holders;
+    let longest = holders.iter().filter_map(|holder| holder.left).max();
+    assert!(longest > Some(7 * HOUR), "{holders:?}");
+    Ok(())
 }

@@ -64,6 +64,7 @@ macro_rules! all_cases {
                 kept_lock_is_held_until_it_expires,
                 keeping_a_read_does_not_affect_other_readers,
                 read_can_be_kept_while_a_writer_waits,
+                reentries_extend_one_kept_hold,
             ],
             reentrancy: [
                 owner_reenters_within_one_client,
@@ -217,6 +218,7 @@ backend!(#[ignore = "needs etcd"] etcd, Setup::Shared(Service::etcd), unsupporte
     detach::resumed_lock_belongs_to_its_owner,
     fenced::deleted_value_still_rejects_stale_tokens,
     keep_for::read_can_be_kept_while_a_writer_waits,
+    keep_for::reentries_extend_one_kept_hold,
     keyed_cache::idle_cache_gives_way_to_an_upgrade,
     keyed_cache::crashed_reader_blocks_writers_for_one_lease,
     keyed_cache::live_reader_keeps_its_entries_beyond_one_lease,
@@ -303,6 +305,7 @@ backend!(#[ignore = "needs ZooKeeper"] zookeeper, Setup::Shared(Service::zookeep
     keep_for::keeping_a_read_does_not_affect_other_readers,
     keep_for::kept_lock_is_held_until_it_expires,
     keep_for::read_can_be_kept_while_a_writer_waits,
+    keep_for::reentries_extend_one_kept_hold,
     keyed_cache::idle_cache_gives_way_to_an_upgrade,
     keyed_cache::crashed_reader_blocks_writers_for_one_lease,
     keyed_cache::live_reader_keeps_its_entries_beyond_one_lease,

@@ -8,7 +8,7 @@ use crate::harness::connect;
 use crate::support::progress::while_rising;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::{MILLI, Result};
+use crate::{MILLI, Result, SECOND};
 
 fn names(count: usize) -> impl Iterator<Item = String> {
     (0..count).map(|n| format!("{n:05}"))
@@ -50,6 +50,24 @@ async fn large_lock_all_waits_for_a_held_name() -> Result {
     assert_eq!(other.inspect("*").await?.len(), 1000);
     guard.unlock().await?;
     wait_until_no_locks(&other).await;
+    Ok(())
+}
+
+/// A name is not renewed while its requests wait, so they must not all wait at once.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn large_lock_all_is_detached_a_few_names_at_a_time() -> Result {
+    let server = Server::start();
+    let client = connect(server.url() + "?lease=1h").await;
+    let guard = client.lock_all(names(1000)).await?;
+    let before = server.command_calls(&["hmget"]);
+    let mut detach = Box::pin(guard.detach(3600 * SECOND));
+    assert!(futures_util::poll!(&mut detach).is_pending());
+    assert!(client.lock("later").try_lock().await?.is_some());
+    let requests = server.command_calls(&["hmget"]) - before;
+    assert!(requests < 100, "{requests}");
+    client.resume(&detach.await?).await?.unlock().await?;
+    wait_until_no_locks(&client).await;
     Ok(())
 }
 

@@ -164,16 +164,20 @@ fn prepare_resize(key: &str) -> String {
 /// A request that changes nothing still writes the number, so that it waits for the standbys.
 fn resize(key: &str, request: &Request) -> String {
     let Request { permits, limit, .. } = *request;
-    let (number, refusal, lock) = (request.number(), other_limit(key, limit), literal(key));
+    let (number, lock) = (request.number(), literal(key));
+    // Evaluated once, because a hold can expire between two statements.
+    let other_limit = other_limit(key, limit);
+    let refusal = "nullif(current_setting('lockwright.refusal'), '')";
     let last = format!("coalesce(({}), -1)", last_resize(key));
-    let applies = format!("({refusal}) IS NULL AND {number} > {last}");
+    let applies = format!("{refusal} IS NULL AND {number} > {last}");
     let stored = Request {
         permits: if permits == 0 { limit } else { permits },
         ..request.clone()
     };
     let call = call(Operation::Resize, key, &stored);
     format!(
-        "DELETE FROM lockwright.ticket WHERE lock = {lock} AND ticket = '{PAUSE_TICKET}' AND {applies};
+        "SELECT set_config('lockwright.refusal', coalesce(({other_limit}), ''), true);
+        DELETE FROM lockwright.ticket WHERE lock = {lock} AND ticket = '{PAUSE_TICKET}' AND {applies};
         SELECT lockwright.tell_v1('wanted', hold, NULL) FROM lockwright.ticket hold
         WHERE {permits} = 0 AND lock = {lock} AND token IS NOT NULL AND {applies};
         INSERT INTO lockwright.ticket (lock, ticket, permits, total, owner, lease, token, ends)
@@ -182,9 +186,9 @@ fn resize(key: &str, request: &Request) -> String {
         WHERE {permits} = 0 AND {applies};
         SELECT {call} WHERE {applies};
         UPDATE lockwright.fenced SET value = greatest({number}, {last})
-        WHERE name = 'size ' || {lock} AND ({refusal}) IS NULL;
+        WHERE name = 'size ' || {lock} AND {refusal} IS NULL;
         SELECT lockwright.require_durable_commit_v2();
-        SELECT coalesce(({refusal}), 'size {permits}')"
+        SELECT coalesce({refusal}, 'size {permits}')"
     )
 }
 

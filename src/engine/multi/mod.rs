@@ -14,4 +14,4 @@ pub use resume::{KeptName, resume};
 pub use tokens::unify_tokens;
 
 /// Bounds the load that one large multi-lock puts on the backend.
-const MAX_CONCURRENT_REQUESTS: usize = 64;
+pub const MAX_CONCURRENT_REQUESTS: usize = 64;

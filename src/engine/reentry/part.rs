@@ -193,14 +193,21 @@ impl GuardPart {
         if !self.view.is_held() {
             return Err(LockError::Lost);
         }
-        let session = &holding.session;
-        if let Some(mut copy) = holding.take_kept_copy()
-            && copy.extend(session, self.view.kind, duration).await?
+        let (session, kind) = (&holding.session, self.view.kind);
+        let copy = holding.kept_copy().filter(|copy| copy.has_mode_of(kind));
+        if let Some(copy) = &copy
+            && !copy.may_be_shortened()
+            && copy.extend(session, duration).await?
         {
-            holding.set_kept_copy(copy);
             return Ok(None);
         }
-        let hold = holding.duplicate(self.view.kind).await?;
+        let hold = match (holding.duplicate(kind).await, copy) {
+            // Redisson's format and PostgreSQL schema 1 admit no re-entry beside a kept hold.
+            (Err(LockError::Deadlock), Some(copy)) if copy.extend(session, duration).await? => {
+                return Ok(None);
+            }
+            (duplicate, _) => duplicate?,
+        };
         holding.set_kept_copy(hold.keep(Operation::Keep, duration).await?);
         Ok(Some(Claim::dedicated(hold)))
     }

@@ -155,8 +155,8 @@ async fn semaphore(probe: Probe<'_>) -> Result {
     let semaphore = probe.other.semaphore(&probe.name, 2);
     semaphore.lock().await?.unlock().await?;
     if supports(probe.other, Feature::Resize) {
-        // Any other size would be stored permanently.
-        semaphore.resize(2).await?;
+        // The backend remembers a resize, so all runs share one name.
+        probe.other.semaphore(NAME_PREFIX, 2).resize(2).await?;
     }
     Ok(first.unlock().await?)
 }

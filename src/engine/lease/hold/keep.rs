@@ -1,6 +1,8 @@
 //! Kept holds, which outlive their client and expire after a fixed time.
 
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::mem;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -9,13 +11,22 @@ use super::Hold;
 use crate::engine::session::{RETRY_DELAY, Session};
 use crate::error::{LockError, LossReason};
 use crate::protocol::{BackendError, Kind, MAX_LEASE, Operation, Reply, Request};
+use crate::sync::MutexExt;
 
 /// A kept hold that later guards of the same holder can extend.
 pub struct KeptCopy {
     request: Request,
-    expires_at: Instant,
-    /// The requests without a reply. Each could still arrive, and undo an extension.
-    unanswered: u32,
+    expires_at: Mutex<Instant>,
+    may_be_shortened: AtomicBool,
+}
+
+/// Sets its flag when dropped, because the request may still arrive. Forget it after a reply.
+struct Unanswered<'a>(&'a AtomicBool);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
 }
 
 impl Hold {
@@ -37,7 +48,7 @@ impl Hold {
         if !ticket.end() {
             return Err(LockError::Lost);
         }
-        let mut unanswered = 0;
+        let mut is_retry = false;
         let reason = loop {
             if ticket.now() >= lease_end || self.session.is_runtime_gone() {
                 break LossReason::Expired;
@@ -50,15 +61,15 @@ impl Hold {
                 Ok(Reply::Number(since)) => request.since = Some(since),
                 Ok(Reply::Granted(_)) => {
                     return Ok(KeptCopy {
-                        expires_at: ticket.now() + request.lease,
+                        expires_at: Mutex::new(ticket.now() + request.lease),
                         request,
-                        unanswered,
+                        may_be_shortened: AtomicBool::new(is_retry),
                     });
                 }
                 Ok(Reply::Busy) => return Err(Self::reentered(&request.lock)),
                 Ok(_) => break LossReason::Forgotten,
                 Err(BackendError::Transient(_)) => {
-                    unanswered += 1;
+                    is_retry = true;
                     sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error.into()),
@@ -77,28 +88,34 @@ impl Hold {
 }
 
 impl KeptCopy {
-    /// Makes the hold last for at least `duration`. Returns `false` if it has expired, has another
-    /// mode than `kind`, or could be shortened by a delayed request.
-    pub async fn extend(
-        &mut self,
-        session: &Session,
-        kind: Kind,
-        duration: Duration,
-    ) -> Result<bool, LockError> {
-        if self.unanswered > 0 || (kind == Kind::Read) != (self.request.kind == Kind::Read) {
-            return Ok(false);
-        }
-        let now = session.backend.clock()();
-        self.expires_at = self.expires_at.max(now + duration.min(MAX_LEASE));
-        self.request.lease = self.expires_at - now;
-        let attempts = AtomicU32::new(0);
-        let reply = session
-            .with_retry(|backend| {
-                attempts.fetch_add(1, Relaxed);
-                backend.call(Operation::Keep, &self.request)
-            })
-            .await?;
-        self.unanswered = attempts.into_inner() - 1;
-        Ok(matches!(reply, Reply::Granted(_)))
+    pub fn has_mode_of(&self, kind: Kind) -> bool {
+        (kind == Kind::Read) == (self.request.kind == Kind::Read)
+    }
+
+    /// Returns whether an earlier request got no reply, and could still undo an extension.
+    pub fn may_be_shortened(&self) -> bool {
+        self.may_be_shortened.load(Relaxed)
+    }
+
+    /// Makes the hold last for at least `duration`. Returns `false` if it has expired.
+    pub async fn extend(&self, session: &Session, duration: Duration) -> Result<bool, LockError> {
+        let attempt = |_| async {
+            let request = Request {
+                lease: self.lease_for(session.backend.clock()(), duration),
+                ..self.request.clone()
+            };
+            let unanswered = Unanswered(&self.may_be_shortened);
+            let reply = session.backend.call(Operation::Keep, &request).await?;
+            mem::forget(unanswered);
+            Ok(matches!(reply, Reply::Granted(_)))
+        };
+        Ok(session.with_retry(attempt).await?)
+    }
+
+    /// Returns a lease that also covers every other guard's extension.
+    fn lease_for(&self, now: Instant, duration: Duration) -> Duration {
+        let mut expires_at = self.expires_at.lock_unpoisoned();
+        *expires_at = (*expires_at).max(now + duration.min(MAX_LEASE));
+        *expires_at - now
     }
 }

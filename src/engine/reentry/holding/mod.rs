@@ -57,7 +57,7 @@ struct State {
     token: i64,
     token_groups: Vec<Weak<TokenGroup>>,
     loans: BTreeMap<LevelId, Arc<loan::LentHold>>,
-    kept_copy: Option<Box<KeptCopy>>,
+    kept_copy: Option<Arc<KeptCopy>>,
     /// When the timer task fires next, if there is one.
     timer: Option<Instant>,
 }
@@ -211,13 +211,12 @@ impl Holding {
         }
     }
 
-    /// Takes the copy, so that no request overtakes a concurrent or cancelled extension.
-    pub fn take_kept_copy(&self) -> Option<KeptCopy> {
-        self.state().kept_copy.take().map(|copy| *copy)
+    pub fn kept_copy(&self) -> Option<Arc<KeptCopy>> {
+        self.state().kept_copy.clone()
     }
 
     pub fn set_kept_copy(&self, copy: KeptCopy) {
-        self.state().kept_copy = Some(Box::new(copy));
+        self.state().kept_copy = Some(Arc::new(copy));
     }
 
     fn supports(&self, feature: Feature) -> bool {
