@@ -152,6 +152,32 @@ async fn locks_survive_failover() -> Result {
     Ok(())
 }
 
+/// No announcement arrives, and with this lease the client would wait 10 s for the primary.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn client_follows_a_failover_while_its_sentinel_hangs() -> Result {
+    let group = Group::start(1).await;
+    let client = Client::connect(group.url() + "?lease=60s&unavailable_after=60s").await?;
+    let has_subscriber = |sentinel: &&Sentinel| {
+        // A Sentinel has no PUBSUB command.
+        let clients = sentinel.connection().ok(&["CLIENT", "LIST"]).text();
+        clients.contains(" sub=2 ")
+    };
+    let (own, others): (Vec<_>, Vec<_>) = group.sentinels.iter().partition(has_subscriber);
+    group.settle(1).await;
+    own[0].signal("STOP");
+    group.servers[0].signal("STOP");
+
+    let attempt = tokio::spawn(client.lock("a").lock());
+    let reports_replica = |sentinel: &&Sentinel| {
+        let query = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"];
+        sentinel.connection().ok(&query).strings()[1] == group.servers[1].port().to_string()
+    };
+    eventually("a failover", || others.iter().all(reports_replica)).await;
+    let _guard = within(2 * SECOND + FAILOVER_MARGIN, attempt).await??;
+    Ok(())
+}
+
 /// The primary hangs without closing its connections and before the cached read is replicated, so
 /// the new primary admits a writer immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,8 +1,10 @@
 //! Finds the primary through Redis Sentinel, and detects failovers.
 
+use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::config::{Address, SentinelConfig, ServerConfig};
@@ -76,17 +78,21 @@ impl Sentinels {
     ///
     /// After a manual failover, the old primary accepts writes for about ten more seconds, so only
     /// the Sentinels can tell.
-    pub async fn wait_for_failover(
+    pub async fn wait_for_failover<T>(
         &mut self,
         mut current: Primary,
-        is_connected: impl Fn() -> bool,
+        mut socket: watch::Receiver<Result<T>>,
     ) {
         // A Sentinel with a stale view may have reported a server that hangs.
         let mut announcement = timeout(CROSS_CHECK_DELAY, current.announcements.next()).await;
-        let mut query_now = announcement.is_ok() || !is_connected();
+        let mut query_now = announcement.is_ok() || socket.borrow().is_err();
         loop {
             if !std::mem::take(&mut query_now) {
-                announcement = timeout(REFRESH_INTERVAL, current.announcements.next()).await;
+                announcement = tokio::select! {
+                    next = timeout(REFRESH_INTERVAL, current.announcements.next()) => next,
+                    // This Sentinel may hang along with the primary, for example on the same host.
+                    () = next_failure(&mut socket) => Ok(None),
+                };
             }
             // Other Sentinels may not know of the failover that this one has announced.
             let is_announced = matches!(announcement, Ok(Some(_)));
@@ -96,7 +102,7 @@ impl Sentinels {
             current = loop {
                 match self.find_primary().await {
                     Ok(primary) if primary.address != current.address => {
-                        if is_announced || !is_connected() {
+                        if is_announced || socket.borrow().is_err() {
                             self.stay_with_last();
                         }
                         return;
@@ -107,6 +113,16 @@ impl Sentinels {
             }
         }
     }
+}
+
+/// Returns when the connection to the primary reports a new error.
+async fn next_failure<T>(socket: &mut watch::Receiver<Result<T>>) {
+    while socket.changed().await.is_ok() {
+        if socket.borrow().is_err() {
+            return;
+        }
+    }
+    pending().await
 }
 
 async fn query(sentinel: &ServerConfig, group: &str) -> Result<Primary> {

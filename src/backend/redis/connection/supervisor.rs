@@ -71,7 +71,7 @@ impl Supervisor {
         let state = self.state.subscribe();
         tokio::select! {
             error = self.serve(&config) => error.at(&config.address),
-            () = sentinels.wait_for_failover(primary, || state.borrow().is_ok()) => {
+            () = sentinels.wait_for_failover(primary, state) => {
                 BackendError::transient("failing over to a new primary")
             }
         }
