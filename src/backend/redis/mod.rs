@@ -295,6 +295,7 @@ impl Backend for RedisBackend {
         Ok(self.router.server_info().await)
     }
 
+    #[allow(dead_code, reason = "used only by the CLI")]
     async fn diagnose(&self) -> Result<Vec<Check>> {
         let check = super::redisson::check_for_locks(&self.router, self.keys.namespace()).await;
         Ok(vec![check])
