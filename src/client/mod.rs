@@ -290,8 +290,8 @@ impl Client {
             .collect())
     }
 
-    /// Releases all locks, except those left by [`keep_for`](crate::Guard::keep_for), and closes
-    /// the client and its clones.
+    /// Releases all locks, except those left by [`keep_for`](crate::Guard::keep_for) or
+    /// [`detach`](crate::Guard::detach), and closes the client and its clones.
     ///
     /// Live guards are lost, so finish their work first. Later calls fail with
     /// [`LockError::Closed`]. This waits at most [`unavailable_after`](Connect::unavailable_after),
