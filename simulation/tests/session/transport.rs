@@ -104,7 +104,7 @@ async fn deliver_calls(
         let call = encode_batch(&batch);
         if !connection.is_up() {
             // The call is dropped, or it lingers in a buffer and still runs.
-            if fastrand::bool() {
+            if node.fault_one_in(2) {
                 tokio::spawn(execute_late(node.clone(), call));
             }
             continue;
