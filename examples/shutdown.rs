@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::Client;
-use tokio::signal::ctrl_c;
 use tokio::signal::unix::{SignalKind, signal};
 
 mod support;
@@ -25,10 +24,12 @@ async fn run_jobs(client: &Client) -> Result<()> {
 async fn main() -> Result<()> {
     let next = Client::connect(support::url()).await?;
     let client = Client::connect(support::url()).await?;
+    // Before the first job starts. `ctrl_c()` would install its handler only when polled.
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         result = run_jobs(&client) => result?,
-        signal = ctrl_c() => signal?, // cancels the job and drops its guard
+        _ = interrupt.recv() => {} // cancels the job and drops its guard
         _ = terminate.recv() => {}
     }
     client.close().await; // waits until the backend has acknowledged every release
