@@ -1,5 +1,5 @@
 --[[
-  Shortcuts for operations/release.v3.lua.
+  Shortcuts for operations/release.v4.lua.
 
   Replies:
     done | gone   the lock has no waiters

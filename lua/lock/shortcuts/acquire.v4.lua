@@ -1,5 +1,5 @@
 --[[
-  Shortcuts for operations/acquire.v3.lua.
+  Shortcuts for operations/acquire.v4.lua.
 
   Replies:
     granted <token> 0   the lock had no holds
