@@ -1,5 +1,7 @@
 //! Running fallible work under a lock, with the caller's own error type.
 
+use std::time::Duration;
+
 use super::guard::Guard;
 use super::held::Held;
 use super::lock::Lock;
@@ -12,7 +14,8 @@ impl Lock {
     /// Acquires the lock, runs fallible `work`, and releases it. The lock is reentrant within
     /// `work`, as described for [`with`](Lock::with).
     ///
-    /// Use [`timeout`](Lock::timeout) to limit the wait for the lock.
+    /// Use [`timeout`](Lock::timeout) to limit the wait for the lock, or
+    /// [`try_call`](Lock::try_call) to skip the work if the lock is held.
     ///
     /// # Errors
     ///
@@ -67,6 +70,57 @@ impl Lock {
             let name = scope.guard().shared_name();
             let run = scope.run(work);
             flatten(run.await, &name)
+        }
+    }
+
+    /// Like [`call`](Lock::call), but does not wait: returns `Ok(None)` without running `work` if
+    /// the lock is already held. A re-entry runs `work`, as it does with `call`.
+    ///
+    /// This only keeps runs from overlapping. A host that comes after the release runs the job
+    /// again, so use [`call_once`](Lock::call_once) for a schedule.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Lock::call), but an unresponsive backend is reported after about two seconds.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work` and then releases the lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// # async fn drain_outbox() -> anyhow::Result<u32> { Ok(3) }
+    /// match client.lock("outbox").try_call(|_| drain_outbox()).await? {
+    ///     Some(count) => println!("sent {count} messages"),
+    ///     None => println!("another host is sending them"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "skip_if_running")]
+    pub fn try_call<F, Fut, T, E>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<Option<T>, E>> + use<F, Fut, T, E>
+    where
+        F: FnOnce(Held) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: From<LockError>,
+    {
+        let mut lock = self.clone();
+        async move {
+            let mut scope = match lock.acquire_within(Duration::ZERO).await {
+                Ok(Some(guard)) => Scope::new(guard, Frames::current()),
+                Ok(None) => return Ok(None),
+                Err(error) => return Err(lock.explain(error).into()),
+            };
+            let name = scope.guard().shared_name();
+            let run = scope.run(work);
+            flatten(run.await, &name).map(Some)
         }
     }
 

@@ -1,4 +1,4 @@
-//! `call`, `blocking_call`, `timeout`, `CallPath` and `is_held_by_caller`.
+//! `call`, `try_call`, `blocking_call`, `timeout`, `CallPath` and `is_held_by_caller`.
 
 use std::future::pending;
 
@@ -41,6 +41,34 @@ async fn call_returns_the_callers_error_type() -> Result {
     assert!(error.to_string().contains("timed out waiting for lock \"a\""));
     assert!(error.downcast::<LockError>()?.is_retryable());
     assert!(impatient.try_lock_for(HOUR).await?.is_none());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_call_skips_the_work_only_if_another_holder_has_the_lock() -> Result {
+    let [one, other] = clients().await;
+    let lock = one.lock("a").timeout(HOUR);
+    let nested = lock.try_call(|_| lock.try_call(async |_| anyhow::Ok(7)));
+    assert_eq!(nested.await?, Some(Some(7)));
+    let declined = lock.try_call(async |_| Err::<(), _>(AppError::Declined));
+    assert_eq!(declined.await, Err(AppError::Declined));
+
+    // The work's own timeout is an error, and not a skip.
+    let _busy = other.lock("b").await?;
+    let inner = one.lock("b").timeout(SECOND);
+    let outcome = lock.try_call(|_| inner.call(async |_| Ok(()))).await;
+    assert!(matches!(outcome, Err(LockError::TimedOut { lock, .. }) if lock == "b"));
+    let hung = lock.clone().max_hold(SECOND).try_call(|_| pending());
+    assert!(matches!(
+        hung.await,
+        Err::<Option<()>, _>(LockError::Interrupted { .. })
+    ));
+
+    let _busy = other.lock("a").await?;
+    let started = tokio::time::Instant::now();
+    let skipped: Result<Option<()>> = lock.try_call(async |_| panic!("the work ran")).await;
+    assert_eq!(skipped?, None);
+    assert!(started.elapsed() < SECOND, "the paused clock has advanced");
     Ok(())
 }
 

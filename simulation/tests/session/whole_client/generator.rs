@@ -154,7 +154,7 @@ impl Generator {
     }
 
     fn lock(&self) -> LockStep {
-        use Style::{Call, Detach, Escape, Guard, ToCompletion};
+        use Style::{Call, Detach, Escape, Guard, ToCompletion, TryCall};
 
         let mut targets = vec![self.target()];
         if one_in(6) {
@@ -164,7 +164,7 @@ impl Generator {
         }
         LockStep {
             targets,
-            style: pick(&[Call, Call, Call, ToCompletion, Guard, Escape, Detach]),
+            style: pick(&[Call, Call, TryCall, ToCompletion, Guard, Escape, Detach]),
             timeout: one_in(5).then(|| duration(&[0, 500, 3000])),
             max_hold: one_in(8).then(|| duration(&[300, 3000])),
         }

@@ -41,6 +41,7 @@ impl Caller {
         let work = |held| attempt.clone().run_callee(held, body.clone());
         let result = match attempt.step.style {
             Style::Call => lock.call(work).await,
+            Style::TryCall => lock.try_call(work).await.map(drop),
             Style::ToCompletion => lock.call_to_completion(work).await,
             _ => match lock.lock().await {
                 Ok(guard) => attempt.run_guard(guard, body.clone()).await,
@@ -161,7 +162,8 @@ impl Attempt {
     }
 
     fn end_wait(&self) {
-        let Some(limit) = self.step.timeout else {
+        let single_attempt = (self.step.style == Style::TryCall).then_some(Duration::ZERO);
+        let Some(limit) = single_attempt.or(self.step.timeout) else {
             return;
         };
         let was_paused = matches!(self.caller.world.fault, Some(Fault::Pause(_)));
@@ -239,7 +241,10 @@ impl Attempt {
         for &target in targets {
             callee.locks.push(EnclosingLock {
                 name: target.name,
-                is_on_call_path: matches!(style, Style::Call | Style::ToCompletion),
+                is_on_call_path: matches!(
+                    style,
+                    Style::Call | Style::TryCall | Style::ToCompletion
+                ),
                 owner: Owner::current(),
             });
             if is_held() {

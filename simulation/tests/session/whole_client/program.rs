@@ -79,6 +79,7 @@ pub struct Target {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Style {
     Call,
+    TryCall,
     ToCompletion,
     Guard,
     /// The guard moves to another task, and outlives its caller.
