@@ -147,3 +147,17 @@ fn cache_miss() {
     });
     assert!(count <= 33, "{count} allocations");
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn idle_client() {
+    let server = Server::start();
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let mut client = None;
+    let counted = allocation_counter::measure(|| {
+        client = Some(runtime.block_on(Client::connect(server.url()).into_future()).unwrap());
+    });
+    let bytes = counted.bytes_current;
+    println!("an idle client: {bytes} bytes");
+    assert!(bytes < 300_000, "{bytes} bytes");
+}

@@ -25,11 +25,12 @@ use ::fred::types::{ClusterHash, ConnectHandle, CustomCommand, RespVersion, Valu
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, select};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, broadcast, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{AbortHandle, unconstrained};
 use tokio::time::timeout;
 
 use super::pubsub::{Message, subscribe_command};
+use super::relay::Relay;
 use crate::backend::credentials::Credentials;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
@@ -37,8 +38,8 @@ use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
 use crate::protocol::Strings;
 use crate::runtime;
 
-/// How many unread messages are buffered. An overflow is handled like a lost connection.
-const MESSAGE_BUFFER_SIZE: usize = 8192;
+/// The slots in each of fred's broadcast channels. The [`Relay`] takes a message as it arrives.
+const BROADCAST_CAPACITY: usize = 4;
 
 /// For how many checks of the stall monitor, after the first, the I/O task may ignore its commands.
 const MAX_IGNORED_CHECKS: usize = 2;
@@ -69,7 +70,7 @@ struct SubscriptionChanges {
 }
 
 pub struct Subscription {
-    messages: broadcast::Receiver<::fred::types::Message>,
+    messages: Relay<::fred::types::Message>,
     io_task: ConnectHandle,
     /// Completes if the I/O task is stuck behind a blocked worker.
     stranded: BoxFuture<'static, ()>,
@@ -84,7 +85,7 @@ impl Driver {
     ) -> Result<(Self, Subscription), String> {
         let client = build_client(server, credentials, endpoint)?;
         // Not `Client::init`, which would leak the task if this future were cancelled.
-        let (messages, commands) = (client.message_rx(), Arc::<Commands>::default());
+        let (messages, commands) = (Relay::new(client.message_rx()), Arc::<Commands>::default());
         let stalls = runtime::watch_stalls();
         let (io_task, stranded) = if *stalls.borrow() {
             let _runtime = runtime::background().enter();
@@ -229,7 +230,7 @@ impl Subscription {
     /// Returns the next message, or `None` if the connection or a message was lost.
     pub async fn next(&mut self) -> Option<Message> {
         let message = tokio::select! {
-            message = self.messages.recv() => message.ok()?,
+            message = self.messages.next() => message?,
             _ = &mut self.io_task => return None,
             () = &mut self.stranded => return None,
         };
@@ -303,7 +304,7 @@ fn build_client(
     };
     // No command timeout: callers have their own, and a second timer per command is not free.
     let performance = PerformanceConfig {
-        broadcast_channel_capacity: MESSAGE_BUFFER_SIZE,
+        broadcast_channel_capacity: BROADCAST_CAPACITY,
         ..PerformanceConfig::default()
     };
     let connection = ConnectionConfig {

@@ -20,6 +20,9 @@ mod fred;
 mod pubsub;
 #[cfg(feature = "redis")]
 mod redis;
+#[cfg(feature = "fred")]
+#[cfg_attr(feature = "redis", allow(dead_code))]
+mod relay;
 
 #[cfg(not(feature = "redis"))]
 pub use self::fred::{Driver, Subscription};

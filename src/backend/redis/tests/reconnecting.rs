@@ -71,7 +71,7 @@ async fn recovers_from_a_reply_truncated_at_any_byte() {
         ("LOAD", 45),
         ("SUBSCRIBE", 50),
     ] {
-        // In groups, because each fred connection allocates megabytes of buffers.
+        // In groups, because each connection through the proxy needs two threads.
         for group in Vec::from_iter(0..reply_length).chunks(25) {
             join_all(group.iter().map(|bytes| truncate(command, *bytes))).await;
         }
