@@ -1,4 +1,4 @@
-//! Prepares a new connection: checks that the server can store locks, and loads the scripts.
+//! Prepares a new connection: checks that the server can store locks, and has the scripts.
 
 use std::time::Duration;
 
@@ -31,7 +31,20 @@ pub struct Established {
     pub eviction_policy: Option<String>,
 }
 
-pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<Established> {
+/// Which scripts a handshake sends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Loading {
+    /// All of them, unless the server has their [marker](scripts::marker).
+    IfMissing,
+    /// All of them. A flush during a handshake, or a proxy, can leave the marker without them.
+    Always,
+}
+
+pub async fn establish(
+    config: &ServerConfig,
+    channel: Option<&str>,
+    loading: Loading,
+) -> Result<Established> {
     let mut connected = RawConnection::connect(config, channel.as_slice()).await;
     // A full Redis 8.8 refuses SUBSCRIBE, but holders must still be able to renew and release.
     let is_subscription_pending =
@@ -41,21 +54,28 @@ pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<E
     }
     let (connection, subscription) = connected?;
     let started_at = Instant::now();
-    let load_commands =
-        scripts::ALL.map(|script| ["SCRIPT", "LOAD", config.polling.select(script).source]);
+    let needed = scripts::ALL.map(|script| config.polling.select(script));
+    let marker = scripts::marker(&needed);
     // Pipelined into one round trip.
-    let (hello, loaded, numsub, memory) = tokio::join!(
+    let (hello, may_load, has_marker, numsub, memory) = tokio::join!(
         biased;
         connection.send(HELLO),
-        try_join_all(load_commands.iter().map(|command| connection.send(command))),
+        // Detect a missing permission now, rather than after the server's next restart.
+        connection.send(&["SCRIPT", "LOAD", "return"]),
+        connection.can_run(&marker),
         // The lock script uses this only under contention. Detect a missing permission now.
         connection.send(&["PUBSUB", "NUMSUB"]),
         connection.send(&["INFO", "memory"]),
     );
     let hello = hello?;
     check_server(config, &hello)?;
-    loaded?;
+    may_load?;
     numsub?;
+    connection.set_round_trip_time(started_at.elapsed().min(RESPONSE_TIMEOUT));
+    if loading == Loading::Always || !has_marker {
+        let sources = needed.iter().map(|script| script.source).chain([&*marker]);
+        load_in_order(&connection, sources.collect()).await?;
+    }
     if let Some(min_uptime) = config.min_uptime {
         let info = connection.send(&["INFO", "server"]).await?.concat();
         check_uptime(&info, min_uptime)?;
@@ -65,7 +85,6 @@ pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<E
             voters.register(&config.address.to_string(), run_id)?;
         }
     }
-    connection.set_round_trip_time(started_at.elapsed().min(RESPONSE_TIMEOUT));
 
     let memory = memory.unwrap_or_default().concat();
     Ok(Established {
@@ -75,6 +94,12 @@ pub async fn establish(config: &ServerConfig, channel: Option<&str>) -> Result<E
         has_shard_channels: !is_older_than(&hello, SHARD_CHANNELS_VERSION),
         eviction_policy: info_field(&memory, "maxmemory_policy").map(str::to_owned),
     })
+}
+
+async fn load_in_order(connection: &RawConnection, sources: Vec<&str>) -> Result<()> {
+    let commands: Vec<_> = sources.iter().map(|source| ["SCRIPT", "LOAD", source]).collect();
+    try_join_all(commands.iter().map(|command| connection.send(command))).await?;
+    Ok(())
 }
 
 /// Checks the version, mode and role in a reply to [`HELLO`].

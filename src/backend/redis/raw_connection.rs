@@ -13,6 +13,7 @@ use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
 use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
 use super::error::{UNSUPPORTED_VERSION, classify};
+use super::scripts;
 use crate::backend::credentials::{Credentials, PasswordSource};
 use crate::protocol::{BackendError, Cause, Result, Strings};
 use crate::runtime::{self, send_now};
@@ -34,6 +35,7 @@ pub struct RawConnection {
     /// The subscriptions made after connecting.
     added_channels: Mutex<BTreeSet<String>>,
     has_shard_subscriptions: AtomicBool,
+    has_missed_script: AtomicBool,
     last_reply_at: Mutex<Instant>,
     last_wait: tokio::sync::Mutex<WaitResult>,
 }
@@ -83,6 +85,7 @@ impl RawConnection {
             round_trip: Mutex::default(),
             added_channels: Mutex::default(),
             has_shard_subscriptions: AtomicBool::new(false),
+            has_missed_script: AtomicBool::new(false),
             last_reply_at: Mutex::new(now),
             last_wait: tokio::sync::Mutex::new(WaitResult {
                 sent_at: now,
@@ -111,7 +114,11 @@ impl RawConnection {
         self.track_subscriptions(command);
         let reply = self.driver.send(command).await.map_err(|text| {
             let error = classify(&text);
-            // Reconnecting reloads the scripts, and may reach the new primary.
+            if *error.cause() == Cause::ScriptMissing {
+                self.has_missed_script.store(true, Relaxed);
+            }
+            // Reconnecting reloads the scripts, and may reach the new primary. Sending the command
+            // again here would put it behind later ones, such as its own release.
             if matches!(error.cause(), Cause::ScriptMissing | Cause::ReadOnly) {
                 self.driver.close();
             }
@@ -119,6 +126,17 @@ impl RawConnection {
         })?;
         *self.last_reply_at.lock_unpoisoned() = Instant::now();
         Ok(reply)
+    }
+
+    /// Calls a script without keys by its hash, and returns whether that succeeded.
+    pub async fn can_run(&self, source: &str) -> bool {
+        let command = ["EVALSHA", &scripts::sha1(source), "0"].iter().collect();
+        self.driver.send(&command).await.is_ok()
+    }
+
+    /// Returns whether this socket was closed because the server lacked a script.
+    pub fn has_missed_script(&self) -> bool {
+        self.has_missed_script.load(Relaxed)
     }
 
     /// Returns whether this socket has ever sent `SSUBSCRIBE`.

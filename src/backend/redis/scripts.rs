@@ -1,4 +1,4 @@
-//! The Lua scripts. Each connection loads all of them, and then calls them by hash.
+//! The Lua scripts. A handshake makes sure that the server has them all, and calls use their hashes.
 
 use std::sync::{LazyLock, OnceLock};
 
@@ -30,6 +30,14 @@ pub static POLLING_LOCK: LazyLock<Script> = LazyLock::new(|| {
 
 pub static ALL: [&Script; 5] = [&LOCK, &PROBE, &INSPECT, &FENCED, &REDISSON];
 
+/// Returns the source of a script that does nothing, and whose hash depends on those of `scripts`.
+/// It is loaded after them, so one call shows whether a server has them all. `SCRIPT EXISTS` would
+/// need another ACL permission.
+pub fn marker(scripts: &[&Script]) -> String {
+    let hashes: Vec<_> = scripts.iter().map(|script| script.sha1()).collect();
+    format!("return 1 -- lockwright has loaded {}", hashes.join(" "))
+}
+
 pub struct Script {
     pub source: &'static str,
     sha1: OnceLock<String>,
@@ -44,8 +52,12 @@ impl Script {
     }
 
     pub fn sha1(&self) -> &str {
-        self.sha1.get_or_init(|| Sha1::from(self.source).digest().to_string())
+        self.sha1.get_or_init(|| sha1(self.source))
     }
+}
+
+pub fn sha1(source: &str) -> String {
+    Sha1::from(source).digest().to_string()
 }
 
 /// An `EVALSHA` command.

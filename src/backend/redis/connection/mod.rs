@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use self::supervisor::Supervisor;
 use super::config::{Address, Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Message;
+use super::handshake::Loading;
 use super::raw_connection::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
@@ -115,6 +116,7 @@ impl Connection {
                 Some(_) => ConnectionHistory::default(),
                 None => ConnectionHistory::already_connected(),
             },
+            loading: Mutex::new(Loading::IfMissing),
             channel,
             listener,
             state: sender,

@@ -13,7 +13,7 @@ use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Subscription};
-use crate::backend::redis::handshake::{self, HELLO};
+use crate::backend::redis::handshake::{self, HELLO, Loading};
 use crate::backend::redis::raw_connection::RawConnection;
 use crate::backend::redis::reauthenticate::keep_authenticated;
 use crate::backend::redis::sentinel::Sentinels;
@@ -32,6 +32,7 @@ pub(super) struct Supervisor {
     pub generation: Arc<AtomicU64>,
     pub probe_requested: Arc<Notify>,
     pub history: ConnectionHistory,
+    pub loading: Mutex<Loading>,
 }
 
 impl Supervisor {
@@ -78,7 +79,8 @@ impl Supervisor {
 
     /// Connects, delivers messages until the socket becomes unusable, and returns the reason.
     async fn serve(&self, config: &ServerConfig) -> BackendError {
-        let handshake = handshake::establish(config, self.channel.as_deref());
+        let loading = *self.loading.lock_unpoisoned();
+        let handshake = handshake::establish(config, self.channel.as_deref(), loading);
         let established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
             Ok(Ok(established)) => established,
             Ok(Err(error)) => return error,
@@ -105,14 +107,20 @@ impl Supervisor {
         };
         let socket = Arc::new(socket);
         self.publish_socket(&socket);
-        tokio::select! {
+        let error = tokio::select! {
             error = self.deliver_messages(established.subscription) => error,
             error = self.monitor_health(&socket) => error,
             never = keep_authenticated(&socket.raw, config) => match never {},
             () = self.wait_until_subscribable(config), if established.is_subscription_pending => {
                 BackendError::transient("reconnecting to subscribe")
             }
-        }
+        };
+        *self.loading.lock_unpoisoned() = if socket.raw.has_missed_script() {
+            Loading::Always
+        } else {
+            Loading::IfMissing
+        };
+        error
     }
 
     /// Returns once a full server accepts the subscription. Each attempt has its own socket, because

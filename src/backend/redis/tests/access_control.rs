@@ -10,7 +10,7 @@ use crate::support::server::Server;
 use crate::{Client, ConnectError};
 
 /// Creates or replaces a user that has only `rules`, and returns its URL.
-fn restricted_url(server: &Server, rules: &str) -> String {
+pub fn restricted_url(server: &Server, rules: &str) -> String {
     let rules = rules.replace("NAMESPACE", "lw");
     let mut command = vec!["ACL", "SETUSER", "worker", "reset", "on", ">open sesame"];
     command.extend(rules.split_whitespace());

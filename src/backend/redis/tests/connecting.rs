@@ -4,12 +4,16 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::harness::{TestClient, assert_lock_lifecycle, permanent_error};
+use super::access_control::restricted_url;
+use super::harness::{TestClient, assert_lock_lifecycle, permanent_error, request};
 use crate::Client;
+use crate::backend::redis::error::REQUIRED_ACL;
+use crate::backend::redis::scripts;
+use crate::protocol::Event;
 use crate::support::frames::Frames;
 use crate::support::logs;
 use crate::support::server::Server;
-use crate::support::time::eventually;
+use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -101,4 +105,58 @@ fn imitate_redis_6_0(mut stream: TcpStream) {
             let _ = stream.write_all(reply.as_bytes());
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn burst_of_messages_arrives_whole_and_in_order() {
+    const MESSAGES: usize = 50_000;
+    let server = Server::start();
+    let mut client = TestClient::open(&server.url(), "a");
+    client.wait_for_connection().await;
+    let publish =
+        "for n = 1, ARGV[1] do redis.call('PUBLISH', 'lw:wake:a', 'gone a:' .. n .. ' lw:{x}') end";
+    server.connection().ok(&["EVAL", publish, "0", &MESSAGES.to_string()]);
+    for number in 1..=MESSAGES {
+        let event = with_timeout("a message", client.events.recv()).await;
+        assert!(
+            matches!(&event, Some(Event::Revoked { ticket }) if **ticket == format!("a:{number}")),
+            "message {number}: {event:?}"
+        );
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn scripts_are_sent_only_to_a_server_that_lacks_them() {
+    let server = Server::start();
+    let url = restricted_url(&server, REQUIRED_ACL);
+    let mut admin = server.connection();
+    let mut received = 0;
+    let mut newly_received = || {
+        let stats = server.connection().ok(&["INFO", "stats"]).text();
+        let field = stats.lines().find_map(|line| line.strip_prefix("total_net_input_bytes:"));
+        let total: u64 = field.unwrap().parse().unwrap();
+        total - std::mem::replace(&mut received, total)
+    };
+    let held = request("x", "a:1");
+    TestClient::open(&url, "a").acquire(&held).await;
+    assert!(newly_received() > 20_000);
+
+    let mut client = TestClient::open(&url, "a");
+    client.wait_for_connection().await;
+    client.acquire(&held).await;
+    let bytes = newly_received();
+    assert!(bytes < 5_000, "{bytes} bytes to connect");
+
+    admin.ok(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+    client.wait_for_connection().await;
+    client.acquire(&held).await;
+    let bytes = newly_received();
+    assert!(bytes < 5_000, "{bytes} bytes to reconnect");
+
+    // A flush in the middle of another client's handshake leaves only the marker.
+    admin.ok(&["SCRIPT", "FLUSH"]);
+    admin.ok(&["SCRIPT", "LOAD", &scripts::marker(&scripts::ALL)]);
+    client.acquire(&held).await;
 }
