@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, unconstrained};
 pub(crate) use self::exit::{EXIT_TIMEOUT, ExitBudget};
 use self::process_local::ProcessLocal;
 #[allow(unused_imports, reason = "only the fred driver needs it")]
-pub(crate) use self::stall_monitor::watch_stalls;
+pub(crate) use self::stall_monitor::{Stall, watch_stalls};
 use self::task::Task;
 
 /// Serves `block_on` and other executors. It starts on first use and never shuts down.

@@ -1,13 +1,15 @@
 //! Connection setup: configuration mistakes and credential rotation.
 
 use std::process::{Command, Stdio};
+use std::task::Poll;
 
 use lockwright::{Client, ConnectError};
 
-use crate::Result;
 use crate::harness::command;
+use crate::support::proxy::Proxy;
 use crate::support::server::{Server, free_port};
 use crate::support::time::{eventually, with_timeout};
+use crate::{MILLI, Result};
 
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -67,5 +69,34 @@ async fn password_can_be_rotated() -> Result {
     rotate.send("two")?;
     with_timeout("the lock", next).await??.unlock().await?;
     guard.unlock().await?;
+    Ok(())
+}
+
+/// One worker has long polls, and so seldom shows progress. The other has no time to spare.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn saturated_runtime_does_not_abort_a_handshake() -> Result {
+    let server = Server::start();
+    let proxy = Proxy::to(server.port());
+    proxy.delay(150 * MILLI);
+    let mut load = tokio::task::JoinSet::new();
+    for poll_time in [100 * MILLI, MILLI / 10] {
+        load.spawn(async move {
+            loop {
+                std::thread::sleep(poll_time);
+                // Not `yield_now`, after which a worker parks.
+                let mut polls = 0..1;
+                std::future::poll_fn(|cx| {
+                    cx.waker().wake_by_ref();
+                    polls.next().map_or(Poll::Ready(()), |_| Poll::Pending)
+                })
+                .await;
+            }
+        });
+    }
+    let client = Client::connect(proxy.url()).lazy()?;
+    eventually("the handshake", || server.script_calls() > 1).await;
+    assert_eq!(proxy.connections(), 1);
+    drop(client);
     Ok(())
 }

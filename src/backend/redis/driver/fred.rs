@@ -36,13 +36,18 @@ use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
 use crate::protocol::Strings;
-use crate::runtime;
+use crate::runtime::{self, Stall};
 
 /// The slots in each of fred's broadcast channels. The [`Relay`] takes a message as it arrives.
 const BROADCAST_CAPACITY: usize = 4;
 
 /// For how many checks of the stall monitor, after the first, the I/O task may ignore its commands.
 const MAX_IGNORED_CHECKS: usize = 2;
+
+/// How often a stall must be confirmed before a connection is abandoned.
+const MIN_CONFIRMATIONS: u32 = 3;
+/// The same during a handshake, in which a healthy I/O task takes no commands either.
+const MIN_CONFIRMATIONS_IN_HANDSHAKE: u32 = 10;
 
 #[derive(Clone)]
 pub struct Driver {
@@ -87,7 +92,7 @@ impl Driver {
         // Not `Client::init`, which would leak the task if this future were cancelled.
         let (messages, commands) = (Relay::new(client.message_rx()), Arc::<Commands>::default());
         let stalls = runtime::watch_stalls();
-        let (io_task, stranded) = if *stalls.borrow() {
+        let (io_task, stranded) = if stalls.borrow().is_some() {
             let _runtime = runtime::background().enter();
             (client.connect(), pending().boxed())
         } else {
@@ -249,26 +254,40 @@ impl Drop for Subscription {
 }
 
 /// Returns once the I/O task has left commands waiting, and taken none, while a worker is blocked.
+///
+/// If every other worker is busy, the task may only be waiting for its turn. The response timeout
+/// then decides.
 async fn abandon_if_stranded(
     client: Client,
     commands: Arc<Commands>,
-    mut stalls: watch::Receiver<bool>,
+    mut stalls: watch::Receiver<Option<Stall>>,
 ) {
     let (mut taken_before, mut ignored_checks) = (None, 0);
-    while ignored_checks < MAX_IGNORED_CHECKS {
+    loop {
         if stalls.changed().await.is_err() {
             return pending().await;
         }
         let waiting = client.command_queue_len();
         let taken = commands.submitted.load(Relaxed).wrapping_sub(waiting);
-        let taken = (*stalls.borrow() && waiting > 0).then_some(taken);
+        let stall = *stalls.borrow();
+        let taken = (stall.is_some() && waiting > 0).then_some(taken);
         let is_stuck = taken.is_some() && taken == taken_before;
         ignored_checks = if is_stuck { ignored_checks + 1 } else { 0 };
         taken_before = taken;
+        let required = if client.is_connected() {
+            MIN_CONFIRMATIONS
+        } else {
+            MIN_CONFIRMATIONS_IN_HANDSHAKE
+        };
+        if ignored_checks >= MAX_IGNORED_CHECKS
+            && stall.is_some_and(|stall| stall.confirmations >= required)
+        {
+            break;
+        }
     }
     tracing::warn!(
-        "a task is blocking a runtime worker, so the connection moves to a background thread \
-         (run blocking work through `with_blocking` or `spawn_blocking`)"
+        "a runtime worker has stopped while another is idle, so the connection moves to a \
+         background thread (if a task blocks, run it through `with_blocking` or `spawn_blocking`)"
     );
     commands.abandoned.notify_waiters();
 }
