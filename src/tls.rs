@@ -32,7 +32,7 @@ pub struct TlsOptions {
     pub skips_verification: bool,
     /// Verifies only the certificate chain, as the `verify-ca` mode of SQL databases does.
     pub skips_name_check: bool,
-    /// The application's configuration, which replaces all of the above but `server_name`.
+    /// The application's configuration, which replaces all of the above but the names.
     custom: Option<Arc<ClientConfig>>,
 }
 
@@ -79,6 +79,20 @@ impl TlsOptions {
         {
             self.ip_aliases.push(name);
         }
+    }
+
+    /// Returns the options to try next if the certificate of `host` is rejected. The verifier in an
+    /// application's configuration cannot be extended, so each alias needs a handshake of its own.
+    #[cfg(feature = "driver")]
+    pub fn fallbacks_for(&self, host: &str) -> Vec<Self> {
+        if self.custom.is_none() || host.parse::<std::net::IpAddr>().is_err() {
+            return Vec::new();
+        }
+        let expecting = |alias: &ServerName| Self {
+            server_name: Some(alias.to_str().into_owned()),
+            ..self.clone()
+        };
+        self.ip_aliases.iter().map(expecting).collect()
     }
 
     /// Returns the name that the certificate of `host` must be valid for.

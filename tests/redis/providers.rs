@@ -1,8 +1,9 @@
 //! The restrictions of managed services and Redis-compatible servers, imposed by a mock.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use lockwright::{Client, ConnectError};
+use lockwright::{Client, ConnectError, LockError};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{command, connect, redisson_url};
@@ -11,14 +12,17 @@ use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
 use crate::{Result, SECOND};
 
-/// Pub/sub is sharded, and a script needs a key.
+/// Pub/sub is sharded, a script needs a key, and there is no `WAIT`.
 const ELASTICACHE_SERVERLESS: Provider = Provider {
     lua: "local function check(command)
         return command:find('^PUB') and 'ERR Script attempted to access keys that do not hash to the same slot'
       end",
-    intercept: |command| {
-        (command[0] == "EVALSHA" && command[2] == "0")
-            .then_some("{err='ERR Lua scripts without any input keys are not supported.'}")
+    intercept: |command| match &*command[0] {
+        "EVALSHA" if command[2] == "0" => {
+            Some("{err='ERR Lua scripts without any input keys are not supported.'}")
+        }
+        "WAIT" => Some(r#"{err="ERR unknown command 'wait'"}"#),
+        _ => None,
     },
 };
 
@@ -90,6 +94,69 @@ async fn waiters_poll_if_publish_is_sharded() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn replicas_option_explains_that_it_needs_wait() -> Result {
+    let server = Server::start();
+    let serverless = ELASTICACHE_SERVERLESS.serve(&server);
+    command(&server, "ACL SETUSER default -wait");
+    for (url, remedy) in [(serverless, "remove the option"), (server.url(), "+wait")] {
+        let refusal = connect(url + "?replicas=1").await.lock("a").await;
+        assert!(
+            matches!(&refusal, Err(LockError::Refused(message))
+                if message.contains("`replicas`") && message.contains(remedy)),
+            "{refusal:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Dragonfly reports a replica's role as `slave`, and puts a script's location before `READONLY`.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn client_outlasts_the_demotion_of_dragonfly() -> Result {
+    static IS_DEMOTED: AtomicBool = AtomicBool::new(false);
+    thread_local! {
+        /// Each connection has its own thread. Its first `HELLO` has to switch protocols.
+        static HAS_SUBSCRIBED: Cell<bool> = const { Cell::new(false) };
+    }
+    let provider = Provider {
+        intercept: |command| match (&*command[0], IS_DEMOTED.load(SeqCst)) {
+            ("SUBSCRIBE", _) => {
+                HAS_SUBSCRIBED.set(true);
+                None
+            }
+            ("HELLO", true) if HAS_SUBSCRIBED.get() => Some("{map={role='slave'}}"),
+            ("EVALSHA", true) if command[2] != "0" => Some(
+                "{err='ERR Error running script (call to a1): @user_script:2: -READONLY You cannot write'}",
+            ),
+            _ => None,
+        },
+        ..Provider::UNRESTRICTED
+    };
+    let server = Server::start();
+    let url = provider.serve(&server);
+    let client = connect(url.clone()).await;
+    let guard = client.lock("a").await?;
+    let old_connection = server.clients()[0]["id"].clone();
+
+    IS_DEMOTED.store(true, SeqCst);
+    let outage = client.ping().await;
+    assert!(
+        matches!(outage, Err(LockError::Unavailable(_))),
+        "{outage:?}"
+    );
+    let refusal = Client::connect(url).await;
+    assert!(
+        matches!(&refusal, Err(ConnectError::Refused(message)) if message.contains("is a replica")),
+        "{refusal:?}"
+    );
+    IS_DEMOTED.store(false, SeqCst);
+    guard.unlock().await?;
+    assert!(server.clients().iter().all(|it| it["id"] != old_connection));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn polling_can_be_requested() -> Result {
     let server = Server::start_with(&["--rename-command", "PUBLISH", ""]);
     let refusal = Client::connect(server.url()).await;
@@ -127,7 +194,7 @@ async fn redis_6_0_is_accepted() -> Result {
     };
     thread_local! {
         /// Each connection has its own thread.
-        static HAS_SUBSCRIBED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+        static HAS_SUBSCRIBED: Cell<bool> = const { Cell::new(false) };
     }
     let server = Server::start();
     assert_locks_work(provider.serve(&server)).await

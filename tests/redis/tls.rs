@@ -1,6 +1,8 @@
 //! The certificates that managed services present.
 
 use lockwright::{Client, ConnectError};
+use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 use crate::Result;
 use crate::clients::wait_for_waiters;
@@ -31,6 +33,20 @@ impl TlsServer {
             authority,
             port,
         }
+    }
+
+    /// Returns an application's configuration that trusts the server's issuer.
+    fn rustls_config(&self) -> Result<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(
+            self.authority.path("ca.pem"),
+        )?)?;
+        #[allow(deprecated, reason = "the `tls` feature selects ring")]
+        let provider = crypto::ring::default_provider();
+        Ok(ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth())
     }
 
     fn url(&self, scheme_and_host: &str, ca: &str) -> String {
@@ -81,6 +97,15 @@ async fn announced_ip_addresses_are_verified_against_the_url_host() -> Result {
         guard.unlock().await?;
         next.await??.unlock().await?;
         assert_untrusted(url("127.0.0.1")).await;
+
+        let config = tls.rustls_config()?;
+        let url = |host| format!("{scheme}://{host}:{}", tls.port);
+        let connect = |host| Client::connect(url(host)).tls_config(config.clone());
+        connect("localhost").await?.lock("b").await?.unlock().await?;
+        assert!(matches!(
+            connect("127.0.0.1").await,
+            Err(ConnectError::Refused(_))
+        ));
     }
     Ok(())
 }
@@ -118,17 +143,8 @@ async fn verification_can_be_disabled_with_a_warning() -> Result {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn applications_rustls_config_replaces_the_url_options() -> Result {
-    use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
-    use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
-
     let tls = TlsServer::start("localhost", "");
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(tls.authority.path("ca.pem"))?)?;
-    #[allow(deprecated, reason = "the `tls` feature selects ring")]
-    let config = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let config = tls.rustls_config()?;
     let connect = |url: String| Client::connect(url).tls_config(config.clone());
 
     let url = format!("rediss://localhost:{}", tls.port);

@@ -44,6 +44,8 @@ pub fn classify(text: &str) -> BackendError {
 
 /// Classifies an error that a script has caught and returned as part of its reply.
 pub fn classify_caught(text: &str) -> BackendError {
+    // Dragonfly keeps the protocol's prefix.
+    let text = text.strip_prefix('-').unwrap_or(text);
     // Lua's own errors, and those of Redis 6.2, start with a location instead of a code.
     if is_upper_case(error_code(text)) {
         classify(text)
@@ -72,6 +74,7 @@ fn cause_of(text: &str) -> Cause {
         "ASK" => Cause::SlotMigrating(ask_target(text).map(Box::new)),
         "TRYAGAIN" => Cause::SlotMigrating(None),
         _ if text.starts_with("ERR unknown") => Cause::UnknownCommand,
+        "ERR" if strip_script_location(text).starts_with("ERR Out of memory") => Cause::OutOfMemory,
         // Some versions put a script's location, or `ERR`, in front of these.
         _ if text.contains("WRONGTYPE ") => Cause::ForeignData,
         _ if text.contains("non local key") => Cause::SlotMoved,
@@ -136,9 +139,25 @@ pub fn explain_foreign_data<'a>(
     })
 }
 
+/// Names the option that has caused a refused `WAIT`.
+pub fn explain_refused_wait(error: BackendError) -> BackendError {
+    let remedy = match error.cause() {
+        Cause::UnknownCommand => "which the server does not have (remove the option)",
+        Cause::Denied => "which the user may not run (add +wait to its ACL rules)",
+        _ => return error,
+    };
+    error.map_message(|_| format!("the option `replicas` needs the command WAIT, {remedy}"))
+}
+
 /// Returns the code of a server error, such as `NOSCRIPT`.
 pub fn error_code(text: &str) -> &str {
     strip_script_location(text).split(' ').next().unwrap_or_default()
+}
+
+/// Returns whether the client has rejected the server's certificate.
+#[cfg(feature = "any-tls")]
+pub fn is_certificate_error(text: &str) -> bool {
+    text.starts_with("Custom { kind: InvalidData, error: InvalidCertificate")
 }
 
 fn is_hello_unsupported(text: &str) -> bool {
@@ -168,18 +187,18 @@ fn with_remedy(text: &str) -> String {
     if contains_any(text, DENIED_MESSAGES) {
         return format!("{message} (lockwright needs the ACL rules {REQUIRED_ACL})");
     }
-    match error_code(text) {
-        "WRONGPASS" => format!("{message} (check the credentials in the URL)"),
-        "OOM" => format!("{message} (raise maxmemory or delete data)"),
+    match cause_of(text) {
+        Cause::WrongPassword => format!("{message} (check the credentials in the URL)"),
+        Cause::OutOfMemory => format!("{message} (raise maxmemory or delete data)"),
         _ => message.to_owned(),
     }
 }
 
 /// Redis 7 appends the location of a script error. Earlier versions put it first, as in
-/// `... user_script: 2: -OOM ...`.
+/// `... user_script: 2: -OOM ...`, and so does Dragonfly, without the space.
 fn strip_script_location(text: &str) -> &str {
     let message = text
-        .split_once("user_script: ")
+        .split_once("user_script:")
         .and_then(|(_, rest)| rest.split_once(": -"))
         .map_or(text, |(_, message)| message);
     message.split(". script: ").next().unwrap_or_default()
@@ -262,6 +281,27 @@ mod tests {
             ),
         ] {
             assert_eq!(classify(text).at(&"host:1").cause(), &cause, "{text}");
+        }
+    }
+
+    #[test]
+    fn dragonflys_wording_is_understood() {
+        for (error, cause) in [
+            (
+                "-READONLY You can't write against a read only replica.",
+                Cause::ReadOnly,
+            ),
+            ("-ERR Out of memory", Cause::OutOfMemory),
+        ] {
+            let located = format!("@user_script:2: {error}");
+            let raised = format!("ERR Error running script (call to a1): {located}");
+            for error in [
+                classify(&raised),
+                classify_caught(&located),
+                classify_caught(error),
+            ] {
+                assert_eq!(error.cause(), &cause, "{error}");
+            }
         }
     }
 

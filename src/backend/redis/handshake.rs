@@ -108,29 +108,31 @@ pub fn check_server(config: &ServerConfig, hello: &[String]) -> Result<()> {
     if is_older_than(hello, MIN_VERSION) {
         return Err(BackendError::permanent(UNSUPPORTED_VERSION));
     }
-    if matches!(config.discovery, Discovery::Sentinel(_)) && field("role") == "replica" {
+    // Dragonfly uses the older word.
+    let is_replica = matches!(field("role"), "replica" | "slave");
+    if matches!(config.discovery, Discovery::Sentinel(_)) && is_replica {
         // The next attempt starts with another Sentinel.
         return Err(BackendError::transient(
             "a Sentinel reports this server as the primary, but it is a replica",
         ));
     }
     let expects_cluster = matches!(config.discovery, Discovery::Cluster { .. });
-    let verdict = match (field("mode"), field("role")) {
+    let verdict = match field("mode") {
         // A replica is harmless in a cluster, where it redirects requests to its primary.
-        ("cluster", _) if expects_cluster => Ok(()),
+        "cluster" if expects_cluster => Ok(()),
         _ if expects_cluster => Err(format!(
             "the server is not a cluster node ({})",
             config.advice.for_standalone_server()
         )),
-        ("cluster", _) => Err(format!(
+        "cluster" => Err(format!(
             "the server is a cluster node ({})",
             config.advice.for_cluster_node()
         )),
-        ("sentinel", _) => Err(format!(
+        "sentinel" => Err(format!(
             "the server is a Sentinel ({})",
             config.advice.for_sentinel()
         )),
-        (_, "replica") => {
+        _ if is_replica => {
             Err("the server is a replica (connect to the primary, or use Sentinel)".to_owned())
         }
         _ => Ok(()),

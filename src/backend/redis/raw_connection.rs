@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
 use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
-use super::error::{UNSUPPORTED_VERSION, classify};
+use super::error::{UNSUPPORTED_VERSION, classify, explain_refused_wait};
 use super::scripts;
 use crate::backend::credentials::{Credentials, PasswordSource};
 use crate::protocol::{BackendError, Cause, Result, Strings};
@@ -57,7 +57,7 @@ impl RawConnection {
         let endpoint = endpoint.map_err(|error| {
             BackendError::transient(error.to_string()).with_cause(Cause::from(&error))
         })?;
-        let connected = Driver::connect(config, credentials.as_ref(), &endpoint, channels).await;
+        let connected = connect_driver(config, credentials.as_ref(), &endpoint, channels).await;
         let (driver, subscription) = connected.map_err(|text| {
             let error = classify(&text);
             match (error.cause(), &config.password) {
@@ -213,7 +213,7 @@ impl RawConnection {
             if last.sent_at < written_at {
                 let sent_at = Instant::now();
                 let command = ["WAIT", &required.to_string(), WAIT_TIMEOUT_MILLIS];
-                let reply = connection.send(&command).await?;
+                let reply = connection.send(&command).await.map_err(explain_refused_wait)?;
                 *last = WaitResult {
                     sent_at,
                     acknowledged: reply.concat().parse().unwrap_or(0),
@@ -232,4 +232,29 @@ impl RawConnection {
         }
         Ok(())
     }
+}
+
+async fn connect_driver(
+    config: &ServerConfig,
+    credentials: Option<&Credentials>,
+    endpoint: &Endpoint,
+    channels: &[&str],
+) -> Result<(Driver, Subscription), String> {
+    let connected = Driver::connect(config, credentials, endpoint, channels).await;
+    #[cfg(feature = "any-tls")]
+    if let (Err(error), Some(tls), Endpoint::Tcp(tcp)) = (&connected, &config.tls, endpoint)
+        && super::error::is_certificate_error(error)
+    {
+        for tls in tls.fallbacks_for(&tcp.host) {
+            let config = ServerConfig {
+                tls: Some(tls),
+                ..config.clone()
+            };
+            match Box::pin(Driver::connect(&config, credentials, endpoint, channels)).await {
+                Err(error) if super::error::is_certificate_error(&error) => {}
+                outcome => return outcome,
+            }
+        }
+    }
+    connected
 }
