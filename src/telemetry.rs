@@ -229,8 +229,24 @@ impl ConnectionLog {
     pub fn connected(&self, server: &impl Display) {
         let previous = mem::replace(&mut *self.0.lock_unpoisoned(), LinkState::Connected);
         if matches!(previous, LinkState::Down | LinkState::Refused) {
-            info!(target: ConnectionLog::TARGET, %server, "connected to the lock backend");
+            Self::log_connected(server);
         }
+    }
+
+    /// Leaves it to the log of another `server` to end this one's outage, if there is one.
+    #[cfg(feature = "driver")]
+    pub fn pass_outage_to(&self, successor: &Self, server: &impl Display) {
+        use LinkState::{Connected, Down, New, Refused};
+        if self.change(&[Down, Refused], New)
+            && !successor.change(&[New], Down)
+            && *successor.0.lock_unpoisoned() == Connected
+        {
+            Self::log_connected(server);
+        }
+    }
+
+    fn log_connected(server: &impl Display) {
+        info!(target: ConnectionLog::TARGET, %server, "connected to the lock backend");
     }
 
     pub fn disconnected(&self, failure: &impl Display) {
@@ -266,6 +282,23 @@ impl ConnectionLog {
             *state = to;
         }
         applies
+    }
+}
+
+/// Reports a server that is out of memory, at most once per [`WARNING_INTERVAL`].
+#[cfg(feature = "driver")]
+#[derive(Default)]
+pub struct FullServerLog(Mutex<Option<tokio::time::Instant>>);
+
+#[cfg(feature = "driver")]
+impl FullServerLog {
+    pub fn refused(&self, failure: &impl Display) {
+        let mut logged_at = self.0.lock_unpoisoned();
+        if logged_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *logged_at = Some(tokio::time::Instant::now());
+            drop(logged_at);
+            warn!(target: ConnectionLog::TARGET, %failure, "the server is out of memory and refuses requests");
+        }
     }
 }
 

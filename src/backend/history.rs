@@ -40,6 +40,12 @@ impl ConnectionHistory {
         }
     }
 
+    /// Makes the connection to another `server` end this one's outage in the log.
+    #[cfg(feature = "driver")]
+    pub fn pass_outage_to(&self, successor: &Self, server: &impl Display) {
+        self.log.pass_outage_to(&successor.log, server);
+    }
+
     /// Returns the error that requests get while there is no connection.
     ///
     /// A refusal of the first connection is a configuration error. Once the configuration has

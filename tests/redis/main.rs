@@ -33,6 +33,7 @@ mod foreign_data;
 mod idle_waiters;
 mod late_requests;
 mod lazy;
+mod logs;
 mod lookups;
 mod many_names;
 mod network;

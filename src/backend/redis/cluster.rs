@@ -164,6 +164,9 @@ impl Cluster {
 
     /// If a stale slot map could explain `error`, requests a refresh and makes the error transient.
     pub fn on_error(&self, error: BackendError) -> BackendError {
+        if *error.cause() == Cause::OutOfMemory {
+            self.config.full_server_log.refused(&error);
+        }
         let is_redirect = matches!(error.cause(), Cause::SlotMoved | Cause::SlotMigrating(_));
         if matches!(error, BackendError::Permanent(_)) && !is_redirect {
             return error;
@@ -177,8 +180,24 @@ impl SlotMap {
     /// Returns the primary for a key, or for a message that contains the key. An unassigned slot
     /// maps to an arbitrary node, which then reports the problem.
     fn primary_for(&self, key: &str) -> Option<&Address> {
-        let mut ranges = self.ranges.range(hash_slot(key)..).chain(&self.ranges);
+        self.primary_for_slot(hash_slot(key))
+    }
+
+    fn primary_for_slot(&self, slot: u16) -> Option<&Address> {
+        let mut ranges = self.ranges.range(slot..).chain(&self.ranges);
         ranges.next().map(|(_, primary)| primary)
+    }
+
+    /// The client never reconnects to a former primary, so its outage ends with the connection to
+    /// the node that has its slots now.
+    fn pass_on_outages(&self, former_nodes: &Nodes, former_ranges: &SlotRanges) {
+        for (address, node) in former_nodes.iter().filter(|it| !self.nodes.contains_key(it.0)) {
+            let range = former_ranges.iter().find(|(_, primary)| *primary == address);
+            let successor = self.primary_for_slot(range.map_or(0, |(slot, _)| *slot));
+            if let Some(successor) = successor.and_then(|it| self.nodes.get(it)) {
+                node.pass_outage_to(successor);
+            }
+        }
     }
 
     fn connection_for(&self, key: &str) -> Result<Arc<Connection>> {
@@ -232,7 +251,10 @@ impl Refresher {
         let mut map = self.map.lock_unpoisoned();
         map.nodes = nodes;
         match fetched {
-            Ok(ranges) => map.ranges = ranges,
+            Ok(ranges) => {
+                let former_ranges = std::mem::replace(&mut map.ranges, ranges);
+                map.pass_on_outages(&current, &former_ranges);
+            }
             Err(error) => map.last_error = error,
         }
     }

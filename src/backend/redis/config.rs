@@ -14,6 +14,7 @@ use crate::backend::options::{BackendOptions, missing_feature};
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::CloseSignal;
+use crate::telemetry::FullServerLog;
 #[cfg(feature = "any-tls")]
 use crate::tls::TlsOptions;
 use crate::url::{HostPort, Topology, Transport, Url, default_port, fixed_password};
@@ -52,6 +53,7 @@ pub struct ServerConfig {
     pub fails_fast: bool,
     pub policy: ConnectionPolicy,
     pub polling: Polling,
+    pub full_server_log: Arc<FullServerLog>,
     /// Ends every connection that is opened with this configuration or a copy of it.
     pub close_signal: CloseSignal,
     #[cfg(feature = "any-tls")]
@@ -135,6 +137,7 @@ impl ServerConfig {
             fails_fast: options.fails_fast,
             policy: ConnectionPolicy::for_lease(options.lease),
             polling: Polling::default(),
+            full_server_log: Arc::default(),
             close_signal: CloseSignal::default(),
             #[cfg(feature = "any-tls")]
             tls: use_tls.then(|| TlsOptions::from_url(url)).transpose()?,

@@ -79,10 +79,13 @@ impl Router {
         }
     }
 
-    /// See [`Cluster::on_error`].
+    /// Handles an error that a script has caught. See also [`Cluster::on_error`].
     pub fn on_error(&self, error: BackendError) -> BackendError {
         match self {
-            Self::Single(_) => error,
+            Self::Single(connection) => {
+                connection.log_if_full(&error);
+                error
+            }
             Self::Cluster(cluster) => cluster.on_error(error),
         }
     }

@@ -25,6 +25,7 @@ use crate::backend::history::ConnectionHistory;
 use crate::protocol::{BackendError, Cause, CloseSignal, Result, ServerInfo, Strings, codec};
 use crate::runtime;
 use crate::sync::MutexExt;
+use crate::telemetry::FullServerLog;
 
 /// Replaces a reply in a batch that too few replicas have acknowledged. The reason follows.
 pub const UNREPLICATED: &str = "unreplicated ";
@@ -86,6 +87,8 @@ pub struct Connection {
     state: watch::Receiver<State>,
     generation: Arc<AtomicU64>,
     probe_requested: Arc<Notify>,
+    history: Arc<ConnectionHistory>,
+    full_server_log: Arc<FullServerLog>,
     replicas: u8,
     fails_fast: bool,
     close_signal: CloseSignal,
@@ -111,11 +114,12 @@ impl Connection {
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let probe_requested = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
+        let history = Arc::new(match channel {
+            Some(_) => ConnectionHistory::default(),
+            None => ConnectionHistory::already_connected(),
+        });
         let supervisor = Supervisor {
-            history: match channel {
-                Some(_) => ConnectionHistory::default(),
-                None => ConnectionHistory::already_connected(),
-            },
+            history: history.clone(),
             loading: Mutex::new(Loading::IfMissing),
             channel,
             listener,
@@ -129,6 +133,8 @@ impl Connection {
             state,
             generation,
             probe_requested,
+            history,
+            full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
             fails_fast: config.fails_fast,
             supervisor: runtime::spawn(close_signal.until_closed(supervisor.run(config))),
@@ -167,7 +173,19 @@ impl Connection {
             self.probe();
             Err(BackendError::transient("request timed out"))
         });
-        result.map_err(|error| error.at(&raw.address))
+        let result = result.map_err(|error| error.at(&raw.address));
+        result.inspect_err(|error| self.log_if_full(error))
+    }
+
+    pub fn log_if_full(&self, error: &BackendError) {
+        if *error.cause() == Cause::OutOfMemory {
+            self.full_server_log.refused(error);
+        }
+    }
+
+    /// Records that another server has taken over from this one.
+    pub fn pass_outage_to(&self, successor: &Self) {
+        self.history.pass_outage_to(&successor.history, &successor.address);
     }
 
     /// Waits for the replicas if `reply` reports a write that must survive a failover.

@@ -31,7 +31,7 @@ pub(super) struct Supervisor {
     pub state: watch::Sender<State>,
     pub generation: Arc<AtomicU64>,
     pub probe_requested: Arc<Notify>,
-    pub history: ConnectionHistory,
+    pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
 }
 
