@@ -14,6 +14,7 @@ local OPERATIONS = {
   since = prepare_detach,
   detach = detach,
   release = release,
+  free = release,
   ['end'] = revoke,
   transfer = transfer,
   prepare = prepare_resize,
@@ -32,12 +33,13 @@ local function open_lock(batch, index)
     now_ms = math.floor(read_clock(batch) / 1000),
     hash = hash ~= true and hash, -- the current contents of the hash, if they have been read
     state = false, -- see includes/state.v4.lua
+    is_drained = false, -- see includes/queue.v4.lua
     searches = 0, -- see queue_position
   }
 end
 
 local function read_request(start, offset)
-  local ticket, terms = ticket_at(start, offset), ARGV[start + 2]
+  local ticket, terms = ARGV[offset == 0 and start + 1 or start + 3 + offset], ARGV[start + 2]
   local permits, limit, lease, owner = terms:match('^(%d+) (%d+) (%d+) (.*)$')
   return {
     operation = ARGV[start],
@@ -58,8 +60,8 @@ local function run_isolated(operation, lock, request)
     return result
   end
   local message = tostring(type(result) == 'table' and result.err or result)
-  -- The request may have stopped halfway. OOM is only ever raised before the first write.
-  if not message:find('OOM') then
+  -- The request may have stopped halfway. Redis raises OOM only before the first write.
+  if this_call.has_written or not message:find('OOM') then
     lock.state, lock.hash = nil, nil
   end
   return 'error ' .. message
@@ -88,6 +90,6 @@ end
 this_call.locks = {}
 for_each_group(run_group, this_call)
 for _, lock in pairs(this_call.locks) do
-  summarize_readers(lock)
+  pcall(summarize_readers, lock) -- only saves work, so it must not fail the requests
 end
 return KEYS[3] and this_call.replies or this_call.replies[1]

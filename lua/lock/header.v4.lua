@@ -24,5 +24,9 @@
 
   An operation that needs a key with another application's data fails with WRONGTYPE, and leaves
   that data unchanged.
+
+  A failed command undoes no earlier one, so two rules keep every hold and queue position safe:
+    * Add before removing. Dragonfly can refuse any HSET or RPUSH for lack of memory.
+    * Never read a key after emptying it. While its slot migrates, it then counts as moved.
 ]]
 

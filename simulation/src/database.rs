@@ -10,6 +10,11 @@ pub struct Database {
     pub now_us: i64,
     /// Models `maxmemory`: commands that allocate fail unless the script has already written.
     pub is_full: bool,
+    /// Models Dragonfly, which checks its memory before every command: only this many more may
+    /// allocate.
+    pub allocations_left: Option<usize>,
+    /// Whether `HGETALL` keeps the order of insertion, as Redis does only for a small hash.
+    pub has_ordered_hashes: bool,
     /// Channels that have a subscriber.
     pub subscriptions: BTreeSet<String>,
     pub keys: BTreeMap<String, Entry>,
@@ -17,6 +22,10 @@ pub struct Database {
     pub published: Vec<Message>,
     /// Commands executed by the most recent script.
     pub commands: Vec<Vec<String>>,
+    /// Those among them that used a key which the script had emptied. They fail on a cluster while
+    /// the key's slot migrates.
+    pub commands_on_emptied_keys: Vec<Vec<String>>,
+    emptied_keys: BTreeSet<String>,
     script_has_written: bool,
 }
 
@@ -27,12 +36,20 @@ pub struct Message {
 }
 
 /// The value of a key: a hash or a list.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Entry {
-    /// Hash fields and values, in insertion order like a small Redis hash.
+    /// Hash fields and values, in insertion order.
     pub fields: Vec<(String, String)>,
     pub items: VecDeque<String>,
     pub expires_at_ms: Option<i64>,
+}
+
+/// Ignores the order of the fields.
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.items, self.expires_at_ms) == (&other.items, other.expires_at_ms)
+            && BTreeSet::from_iter(&self.fields) == BTreeSet::from_iter(&other.fields)
+    }
 }
 
 pub(crate) enum Reply {
@@ -61,6 +78,8 @@ impl Database {
         self.script_has_written = false;
         self.published.clear();
         self.commands.clear();
+        self.commands_on_emptied_keys.clear();
+        self.emptied_keys.clear();
         let now_ms = self.now_us / 1000;
         self.keys
             .retain(|_, entry| entry.expires_at_ms.is_none_or(|expiry| expiry > now_ms));
@@ -68,6 +87,9 @@ impl Database {
 
     pub(crate) fn execute(&mut self, command: Vec<String>) -> Result<Reply, &'static str> {
         let args: Vec<_> = command.iter().map(String::as_str).collect();
+        if command.iter().any(|argument| self.emptied_keys.contains(argument)) {
+            self.commands_on_emptied_keys.push(command.clone());
+        }
         let reply = match args[..] {
             ["TIME"] => Reply::array([self.now_us / 1_000_000, self.now_us % 1_000_000]),
             ["PUBLISH", channel, payload] => {
@@ -99,13 +121,27 @@ impl Database {
         if self.is_full && allocates && !self.script_has_written {
             return Err(OUT_OF_MEMORY);
         }
+        if let Some(left) = self.allocations_left.as_mut().filter(|_| allocates) {
+            *left = left.checked_sub(1).ok_or(OUT_OF_MEMORY)?;
+        }
         self.script_has_written |=
             allocates || matches!(name, "HDEL" | "LPOP" | "LREM" | "PEXPIRE");
 
         let entry = self.keys.entry(key.to_owned()).or_default();
-        let reply = entry.execute(self.now_us / 1000, args);
-        if entry.is_empty() {
+        let (existed, now_ms) = (!entry.is_empty(), self.now_us / 1000);
+        let mut reply = entry.execute(now_ms, args);
+        if let Reply::Array(hash) = &mut reply
+            && name == "HGETALL"
+            && existed
+            && !self.has_ordered_hashes
+        {
+            hash.rotate_left(2 * (now_ms as usize % entry.fields.len()));
+        }
+        if !entry.is_empty() {
+            self.emptied_keys.remove(key);
+        } else {
             self.keys.remove(key);
+            self.emptied_keys.extend(existed.then(|| key.to_owned()));
         }
         Ok(reply)
     }

@@ -125,7 +125,6 @@ impl Request {
     }
 
     /// Returns the ticket's sequence number, or zero if it has none.
-    #[allow(dead_code, reason = "only the SQL backends need it")]
     pub fn number(&self) -> u64 {
         ticket_number(&self.ticket).unwrap_or_default()
     }
@@ -190,7 +189,6 @@ pub enum Operation {
 
 impl Operation {
     /// Returns whether a grant means that the hold has moved to its kept ticket.
-    #[allow(dead_code, reason = "only the SQL backends need it")]
     pub fn keeps_hold(self) -> bool {
         matches!(self, Self::Keep | Self::Detach)
     }

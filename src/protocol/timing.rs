@@ -55,6 +55,9 @@ pub const QUEUE_TTL: Duration = Duration::from_secs(45);
 /// On Redis, a lock's hash outlives its last lease by between [`QUEUE_TTL`] and this.
 pub const HASH_TTL: Duration = Duration::from_secs(60);
 
+/// On Redis, the release of a longer lease also shortens the expiry of the lock's hash.
+pub const LONG_LEASE: Duration = Duration::from_secs(5 * 60);
+
 const _: () = {
     const fn ms(duration: Duration) -> u128 {
         duration.as_millis()
@@ -95,5 +98,9 @@ const _: () = {
     assert!(
         ms(MIN_LEASE) < ms(COVERED_LEASE) && ms(COVERED_LEASE) <= ms(MAX_LEASE),
         "the covered lease must be one that every backend accepts"
+    );
+    assert!(
+        ms(LONG_LEASE) < ms(COVERED_LEASE),
+        "the key of an evicted cache entry must not stay for the rest of its lease"
     );
 };

@@ -49,7 +49,7 @@ impl Rig {
 async fn late_or_duplicate_requests_do_not_affect_later_holds() -> Result {
     let calls = [Fault::Duplicate, Fault::Stall]
         .into_iter()
-        .flat_map(|fault| ["acquire", "release"].map(|call| (fault, call)));
+        .flat_map(|fault| ["acquire", "free"].map(|call| (fault, call)));
     try_join_all(calls.map(async |(fault, call)| {
         let server = Server::start();
         let proxy = Proxy::to(server.port());

@@ -1,36 +1,20 @@
 --[[
-  What the shortcuts and the general rules share: constants, the arguments and the clock.
+  What the fast path and the general rules share.
 ]]
 
--- The permit limit of every lock that is not a semaphore.
-local ALL_PERMITS = '1000000000'
--- Fencing tokens reserved by one grant. The client assigns them to the tasks that share the hold.
-local TOKENS_PER_GRANT = 64
--- The queue expires this many ms after the last request from a waiter.
-local QUEUE_TTL = 45000
--- The hash outlives its last lease by QUEUE_TTL to HASH_TTL ms, so it never expires before the
--- queue. By then the server clock alone yields larger tokens than the stored one.
-local HASH_TTL = 60000
--- Upper bound, in ms, on the first lease after a handoff. The new holder has to confirm the hold
--- within this time, so a crashed waiter cannot block the lock for a full lease.
-local HANDOFF_LEASE = 5000
-
 -- Visits each group with the index of its operation in ARGV, and those of its first and last request.
+-- The first ticket is ARGV[start + 1], and the others follow from ARGV[start + 4].
 local function for_each_group(visit, batch)
-  local start, first = 1, 1
+  local ARGV, start, first = ARGV, 1, 1
   while ARGV[start] do
-    local others = 0
-    while (ARGV[start + 4 + others] or '') ~= '' do
-      others = others + 1
+    local stop = start + 4
+    while (ARGV[stop] or '') ~= '' do
+      stop = stop + 1
     end
-    visit(batch, start, first, first + others)
-    start, first = start + others + 5, first + others + 1
+    local last = first + stop - start - 4
+    visit(batch, start, first, last)
+    start, first = stop + 1, last + 1
   end
-end
-
--- Returns the ticket of the request that is `offset` requests into its group.
-local function ticket_at(start, offset)
-  return ARGV[offset == 0 and start + 1 or start + 3 + offset]
 end
 
 -- Returns the server's time in microseconds, which is the same for a whole batch.
@@ -63,9 +47,11 @@ end
 -- The progress of this call. Functions receive it as `batch`.
 local this_call = {
   replies = {}, -- by request index
-  -- The locks with a request that no shortcut has answered. Their later requests are deferred too,
-  -- which preserves the order. A key maps to the contents of its hash if those were read, or `true`.
+  -- The locks with a request that the fast path has not answered. Their later requests are deferred
+  -- too, which preserves the order. A key maps to the contents of its hash if read, or to `true`.
   deferred = {},
   now_us = false,
+  has_written = false, -- see allow_writes
+  lone_read = false, -- see fast/lone.v4.lua
 }
 

@@ -1,5 +1,5 @@
 --[[
-  Notifies clients. Each client subscribes to one channel, <prefix>wake:<client>.
+  Notifies clients, through pubsub.v4.lua.
 
   Messages:
     granted <ticket> <token> <lease ms> <contended> <key>   the lock was handed off to the ticket
@@ -11,12 +11,8 @@ local function client_of(ticket)
   return ticket:sub(1, (ticket:find(':', 1, true) or 0) - 1)
 end
 
-local function channel_of(lock, ticket)
-  return lock.key:match('^[^{]*') .. 'wake:' .. client_of(ticket)
-end
-
 -- Publishes `wanted` or `gone`.
 local function notify(lock, event, ticket)
-  redis.call('PUBLISH', channel_of(lock, ticket), event .. ' ' .. ticket .. ' ' .. lock.key)
+  publish(lock.key, ticket, event .. ' ' .. ticket)
 end
 

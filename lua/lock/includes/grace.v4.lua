@@ -8,7 +8,7 @@
     <client>:0.grace   <expiry ms> 0 <since ms>
 
   The client's next acquire deletes it. If it expires instead, every version of the script removes
-  the client's waiters, as for any expired field. While it exists, no shortcut takes the lock for free.
+  the client's waiters, as for any expired field. While it exists, the fast path leaves the lock alone.
 
   Messages:
     stalled <ticket> <ms> <key>   the waiter should recheck after this time, when the period is over
@@ -19,12 +19,6 @@ local GRACE_PERIOD = 2000
 -- A leading zero on a ticket's number marks it as fair.
 local function is_fair(ticket)
   return ticket:find(':0%d')
-end
-
--- The result of PUBLISH cannot replace this check: in a cluster it is 0 even if the message reaches
--- the client through another node.
-local function is_connected(lock, ticket)
-  return tonumber(redis.call('PUBSUB', 'NUMSUB', channel_of(lock, ticket))[2]) > 0
 end
 
 local function grace_field(ticket)
@@ -41,23 +35,22 @@ local function start_grace(lock, waiter)
   if state.token == '0' then
     state.token = format_int(lock.now_us) -- the hash has been lost
   end
-  redis.call('HDEL', lock.key, field) -- for maxmemory
+  allow_writes(lock)
   local period = math.min(GRACE_PERIOD, waiter_timeout(waiter))
   add_hold(lock, { ticket = field, permits = '0', limit = ALL_PERMITS, owner = '' }, period)
 end
 
 -- The server has no timers, so it needs a request to end a stall on time.
 local function request_recheck(lock, ticket, grace)
-  local delay = format_int(grace.expires_at - lock.now_ms)
-  redis.call('PUBLISH', channel_of(lock, ticket), 'stalled ' .. ticket .. ' ' .. delay .. ' ' .. lock.key)
+  publish(lock.key, ticket, 'stalled ' .. ticket .. ' ' .. format_int(grace.expires_at - lock.now_ms))
 end
 
 -- Starts the grace periods for a stall at `head`, and tells the first connected waiter about it.
 local function stall(lock, head)
   local is_seen, first_connected = {}, nil
-  for _, entry in ipairs(redis.call('LRANGE', lock.queue_key, '0', '-1')) do
+  for _, entry in ipairs(queue_entries(lock)) do
     local waiter = not is_seen[client_of(entry)] and parse_entry(entry)
-    if waiter and is_connected(lock, waiter.ticket) then
+    if waiter and is_connected(lock.key, waiter.ticket) then
       is_seen[client_of(entry)], first_connected = true, first_connected or waiter.ticket
     elseif waiter and is_fair(waiter.ticket) then
       is_seen[client_of(entry)] = true

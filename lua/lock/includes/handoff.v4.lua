@@ -15,7 +15,7 @@ local function hand_off(lock, head, token_floor, caller)
   local state, first, granted, is_contended, grace = lock.state, head, nil, false, nil
   while head and can_grant(state, head) and state.holder_count < MAX_HOLDERS do
     local waiter = head
-    local is_present = is_connected(lock, waiter.ticket)
+    local is_present = is_connected(lock.key, waiter.ticket)
     if not is_present and is_fair(waiter.ticket) then
       is_present = caller and client_of(caller) == client_of(waiter.ticket)
       if not is_present then
@@ -26,22 +26,23 @@ local function hand_off(lock, head, token_floor, caller)
         break
       end
     end
-    redis.call('LPOP', lock.queue_key)
-    head = queue_head(lock)
+    head = waiter_at(lock, '1')
 
     if is_present then
       local lease = math.min(waiter_timeout(waiter), tonumber(waiter.lease))
+      allow_writes(lock)
       local token = grant(lock, waiter, lease, token_floor)
       local message = 'granted ' .. waiter.ticket .. ' ' .. token .. ' ' .. format_int(lease)
       granted = granted or {}
-      granted[#granted + 1] = { channel_of(lock, waiter.ticket), message }
+      granted[#granted + 1] = { ticket = waiter.ticket, message = message }
       is_contended = head ~= false
     end
+    redis.call('LPOP', lock.queue_key)
+    lock.is_drained = not head
   end
   -- Waiters that are granted together do not contend with each other.
   for i = 1, granted and #granted or 0 do
-    local channel, message = granted[i][1], granted[i][2]
-    redis.call('PUBLISH', channel, message .. (is_contended and ' 1 ' or ' 0 ') .. lock.key)
+    publish(lock.key, granted[i].ticket, granted[i].message .. (is_contended and ' 1' or ' 0'))
   end
   return head, grace
 end

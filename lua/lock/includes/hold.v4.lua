@@ -10,9 +10,6 @@
   Reentrancy needs no counter: each acquisition adds a field with the same owner and its own lease,
   and the lock is free when the last field is gone. Only semaphores store a limit. A field with zero
   permits is not a hold but the liveness lease of the queue head (see operations/acquire.v4.lua).
-
-  At maxmemory, a script may write only if its first write needs no memory. An operation that must
-  work there starts with HDEL or LREM, even if that removes nothing.
 ]]
 
 -- Shaped like a ticket with no permits, so that version 1 skips it.
@@ -26,6 +23,15 @@ local MAX_HOLDERS = 10000
 -- Aborts the request with the error code that Redis uses for a key of another type.
 local function reject_foreign_data()
   error('WRONGTYPE the key does not hold lock state', 0)
+end
+
+-- At maxmemory, Redis lets a script allocate only if it has already written. An operation that must
+-- work there first deletes a field that does not exist.
+local function allow_writes(lock)
+  if not this_call.has_written then
+    redis.call('HDEL', lock.key, 'absent:0')
+    this_call.has_written = true
+  end
 end
 
 -- Tells a lock's hash from another application's. The clock has had 16 digits since 2001.

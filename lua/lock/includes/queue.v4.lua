@@ -5,6 +5,8 @@
 
   Waiters join at the tail and are served only from the head. The call that frees permits also hands
   them off, so a newcomer cannot overtake a waiter, and a waiting writer blocks the readers behind it.
+
+  Once a call has emptied the queue, `lock.is_drained` replaces every read of it (see header.v4.lua).
 ]]
 
 -- Reading a queue into Lua costs about as much as searching it this many times with LPOS.
@@ -16,10 +18,22 @@ local function parse_entry(entry)
   return ticket and { ticket = ticket, permits = permits, limit = limit, lease = lease, owner = owner }
 end
 
--- Returns the request at the head of the queue, or false if there are no waiters.
-local function queue_head(lock)
-  local entry = redis.call('LINDEX', lock.queue_key, '0')
+local function has_waiters(lock)
+  return not lock.is_drained and redis.call('EXISTS', lock.queue_key) == 1
+end
+
+local function queue_entries(lock)
+  return lock.is_drained and {} or redis.call('LRANGE', lock.queue_key, '0', '-1')
+end
+
+-- Returns the request with `position` waiters ahead of it, or false if there is none.
+local function waiter_at(lock, position)
+  local entry = not lock.is_drained and redis.call('LINDEX', lock.queue_key, position)
   return entry and (parse_entry(entry) or reject_foreign_data())
+end
+
+local function queue_head(lock)
+  return waiter_at(lock, '0')
 end
 
 -- Returns how many ms a waiter has to show that it is alive. Clients of version 1 do not recheck
@@ -32,13 +46,15 @@ end
 -- queue, so a large batch reads it once into an index instead.
 local function queue_position(lock, entry)
   lock.searches = lock.searches + 1
-  if lock.searches <= SEARCHES_PER_INDEX then
+  if lock.is_drained then
+    return false
+  elseif lock.searches <= SEARCHES_PER_INDEX then
     return redis.call('LPOS', lock.queue_key, entry)
   end
   local index = lock.queue_index
   if not index then
     index = { positions = {}, departures = 0 }
-    for number, queued in ipairs(redis.call('LRANGE', lock.queue_key, '0', '-1')) do
+    for number, queued in ipairs(queue_entries(lock)) do
       index.positions[queued] = number - 1
     end
     lock.queue_index = index
@@ -61,16 +77,22 @@ end
 -- queue_position. Even a ticket's first request has to check, as it can arrive after its own retry.
 local function enqueue(lock, request, position)
   position = position or redis.call('RPUSH', lock.queue_key, request.entry) - 1
+  lock.is_drained = false
   redis.call('PEXPIRE', lock.queue_key, format_int(QUEUE_TTL))
   return position
 end
 
+-- Removes an entry from a queue that is not empty.
+local function dequeue(lock, entry)
+  local has_one_waiter = not redis.call('LINDEX', lock.queue_key, '1')
+  lock.is_drained = redis.call('LREM', lock.queue_key, '1', entry) == 1 and has_one_waiter
+end
+
 -- Removes a waiter whose entry may have other terms than the current request.
 local function dequeue_ticket(lock, ticket)
-  for _, entry in ipairs(redis.call('LRANGE', lock.queue_key, '0', '-1')) do
+  for _, entry in ipairs(queue_entries(lock)) do
     if entry:match('^%S+') == ticket then
-      redis.call('LREM', lock.queue_key, '1', entry)
-      return
+      return dequeue(lock, entry)
     end
   end
 end
@@ -86,9 +108,9 @@ local function load_state(lock)
   end
   local state, expired_clients = scan_hash(lock)
   if expired_clients then
-    for _, entry in ipairs(redis.call('LRANGE', lock.queue_key, '0', '-1')) do
+    for _, entry in ipairs(queue_entries(lock)) do
       if expired_clients[client_of(entry)] and parse_entry(entry) then
-        redis.call('LREM', lock.queue_key, '1', entry)
+        dequeue(lock, entry)
       end
     end
   end

@@ -9,7 +9,7 @@
   script scans before it grants anything but a read, and every scan deletes the summary: earlier
   versions take it for an expired ticket. So while it exists, the lock has no holder but readers.
 
-  A release without waiters does not update `holds`, which is then too high. The first waiter scans,
+  A release without waiters may not update `holds`, which is then too high. The first waiter scans,
   so the count is right when it decides whether a release can lead to a handoff.
 ]]
 
@@ -44,9 +44,9 @@ local function join_readers(lock, request)
   end
   local head = queue_head(lock)
   if not head then
-    redis.call('HDEL', lock.key, request.ticket) -- for maxmemory
+    allow_writes(lock)
+    write_summary(lock, summary.token, summary.holds + 1, math.min(summary.first_expiry, lock.now_ms + request.lease))
     write_hold(lock, summary.token, request, request.lease)
-    write_summary(lock, summary.token, summary.holds + 1, math.min(summary.first_expiry, request.expires_at))
     return 'granted ' .. format_int(summary.token + TOKENS_PER_GRANT - 1) .. ' 0'
   end
   -- An owner may be among the readers, and would then bypass the queue.
@@ -83,7 +83,7 @@ local function summarize_readers(lock)
       first_expiry = math.min(first_expiry, hold.expires_at)
     end
   end
-  redis.call('HDEL', lock.key, SUMMARY_FIELD) -- for maxmemory
+  allow_writes(lock)
   write_summary(lock, state.token, state.holder_count, first_expiry)
 end
 

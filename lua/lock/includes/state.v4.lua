@@ -24,11 +24,14 @@ local function remember(state, hold)
     fields[hold.ticket] = hold
     return
   end
-  -- One owner can mix limits. Which of them remains after a release takes another scan to tell.
+  -- One owner can mix limits. That of a pause prevails, or else the smallest. Which one remains
+  -- after a release takes another scan to tell.
   local limit = hold.limit
   if state.holder_count > 0 and state.limit ~= limit then
     state.has_mixed_limits = true
-    limit = state.holds[PAUSE_TICKET] and state.limit or limit -- that of a pause prevails
+    if state.holds[PAUSE_TICKET] or (hold.ticket ~= PAUSE_TICKET and tonumber(state.limit) < tonumber(limit)) then
+      limit = state.limit
+    end
   end
   state.holds[hold.ticket], state.limit = hold, limit
   count_hold(state, hold, 1)
@@ -55,7 +58,9 @@ end
 
 -- Deletes a ticket's hold or liveness lease, and returns whether it existed.
 local function delete_field(lock, ticket)
-  if redis.call('HDEL', lock.key, ticket) == 0 then
+  local count = redis.call('HDEL', lock.key, ticket)
+  this_call.has_written = true
+  if count == 0 then
     return false
   end
   lock.hash = nil
@@ -79,6 +84,7 @@ local function scan_hash(lock)
     limit = false, -- the permit limit of the current holders
     liveness_leases = {}, -- by ticket
     grace_periods = {}, -- by field
+    size_expires_at = 0,
   }
   local hash = lock.hash or redis.call('HGETALL', lock.key)
   lock.hash = nil
@@ -98,6 +104,7 @@ local function scan_hash(lock)
       expired_clients[client_of(field)] = true
       notify(lock, 'gone', field)
     elseif field == SIZE_FIELD then
+      state.size_expires_at = hold.expires_at
       state.resized = hold.owner ~= hold.limit and { limit = hold.limit, size = hold.owner }
     else
       remember(state, hold)

@@ -33,18 +33,18 @@ local function grant_to_caller(lock, request, head)
   if not is_retry and state.holder_count >= MAX_HOLDERS then
     return 'full ' .. MAX_HOLDERS
   end
-  -- At maxmemory, only an exclusive lock on a name that is not in use fails.
   if is_retry then
-    redis.call('HDEL', lock.key, request.ticket)
     request.permits = is_retry.permits -- some may have been released since
-  elseif request.permits ~= ALL_PERMITS or state.holder_count > 0 or next(state.liveness_leases) then
-    redis.call('LREM', lock.queue_key, '1', request.entry)
   end
+  -- At maxmemory, only an exclusive lock on a name that is not in use fails.
+  if request.permits ~= ALL_PERMITS or state.holder_count > 0 or next(state.liveness_leases) then
+    allow_writes(lock)
+  end
+  local token = grant(lock, request, request.lease, request.token_floor)
   if head and not is_retry then
     dequeue_ticket(lock, request.ticket)
   end
-  local token = grant(lock, request, request.lease, request.token_floor)
-  return 'granted ' .. token .. (head and redis.call('EXISTS', lock.queue_key) == 1 and ' 1' or ' 0')
+  return 'granted ' .. token .. (head and not lock.is_drained and ' 1' or ' 0')
 end
 
 -- A crashed writer at the head would block the readers behind it for as long as others read. So the
@@ -111,7 +111,7 @@ local function acquire(lock, request)
 
   -- A request that only the queue blocks may never recheck, so it checks on the head at once.
   if fits and not head_has_lease and not state.holds[head.ticket] then
-    redis.call('HDEL', lock.key, head.ticket) -- for maxmemory
+    allow_writes(lock)
     write_liveness_lease(lock, request, head)
     head_has_lease = true
   end

@@ -1,6 +1,8 @@
 --[[
   release   removes the ticket's hold or queue entry, and hands the lock off. It also removes the
             ticket's kept hold, which exists if the caller never received the reply to `keep`
+  free      a cheaper `release` for a ticket that has never sent `keep` or `detach`, and whose lease
+            is at most LONG_LEASE
   end       revokes a ticket on behalf of its client
 
   KEYS   the hash, the queue
@@ -20,16 +22,33 @@ local function may_be_queued(request, was_in_hash, head)
   return head and (not was_in_hash or head.ticket == request.ticket)
 end
 
+-- Keeps the hash from staying for the rest of a long lease that has ended early.
+local function trim_expiry(lock)
+  local last_expiry = math.max(lock.now_ms, lock.state.size_expires_at)
+  for _, fields in ipairs({ lock.state.holds, lock.state.liveness_leases, lock.state.grace_periods }) do
+    for _, hold in pairs(fields) do
+      last_expiry = math.max(last_expiry, hold.expires_at)
+    end
+  end
+  local ttl = last_expiry - lock.now_ms + HASH_TTL
+  if redis.call('PTTL', lock.key) > ttl + HASH_TTL then
+    redis.call('PEXPIRE', lock.key, format_int(ttl))
+  end
+end
+
 local function release(lock, request)
-  local has_waiters = redis.call('EXISTS', lock.queue_key) == 1
-  if has_waiters and leave_readers(lock, request) then
+  local is_plain, is_contended = request.operation == 'free', has_waiters(lock)
+  local is_long = not is_plain and tonumber(request.lease) > LONG_LEASE
+  if (is_contended or is_long) and leave_readers(lock, request) then
     return 'done'
   end
 
   local was_in_hash = delete_field(lock, request.ticket)
-  local was_kept = delete_field(lock, kept_ticket(request.ticket))
-  if not has_waiters then
-    return (was_in_hash or was_kept) and 'done' or 'gone'
+  local was_kept = not is_plain and delete_field(lock, kept_ticket(request.ticket))
+  local reply = (was_in_hash or was_kept) and 'done' or 'gone'
+  local must_trim = is_long and reply == 'done'
+  if not is_contended and not must_trim then
+    return reply
   end
   load_state(lock)
 
@@ -39,14 +58,17 @@ local function release(lock, request)
     if not tostring(type(head) == 'table' and head.err or head):find('WRONGTYPE') then
       error(head, 0)
     end
-    return (was_in_hash or was_kept) and 'done' or 'gone'
+    return reply
   end
   if may_be_queued(request, was_in_hash, head) then
-    redis.call('LREM', lock.queue_key, '1', request.entry)
+    dequeue(lock, request.entry)
     head = queue_head(lock)
   end
   hand_off(lock, head, request.token_floor)
-  return (was_in_hash or was_kept) and 'done' or 'gone'
+  if must_trim then
+    trim_expiry(lock)
+  end
+  return reply
 end
 
 local function revoke(lock, request)
@@ -62,6 +84,9 @@ local function revoke(lock, request)
     head = queue_head(lock)
   end
   hand_off(lock, head, request.token_floor)
+  if was_in_hash then
+    trim_expiry(lock)
+  end
   return was_in_hash and 'done' or 'gone'
 end
 

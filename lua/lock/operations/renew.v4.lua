@@ -27,11 +27,13 @@ local function extend(lock, request, new_ticket, new_owner)
   hold.owner = new_owner or hold.owner
   local token = request.token_floor > tonumber(stored[1]) and format_int(request.token_floor) or stored[1]
 
-  redis.call('HDEL', lock.key, request.ticket) -- also for maxmemory
-  write_hold(lock, token, hold, request.lease)
+  allow_writes(lock)
   lock.state, lock.hash = nil, nil -- a later request of the batch has to scan again
-  local is_contended = not lock.queue_key or redis.call('EXISTS', lock.queue_key) == 1
-  return 'granted ' .. token .. (is_contended and ' 1' or ' 0')
+  write_hold(lock, token, hold, request.lease)
+  if new_ticket ~= request.ticket then
+    delete_field(lock, request.ticket)
+  end
+  return 'granted ' .. token .. ((not lock.queue_key or has_waiters(lock)) and ' 1' or ' 0')
 end
 
 local function renew(lock, request)

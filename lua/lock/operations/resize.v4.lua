@@ -58,28 +58,31 @@ local function resize(lock, request)
   end
 
   local number, last_number, last_value = request.ticket:match(':(%d+)'), last_resize(lock)
-  delete_field(lock, SIZE_FIELD) -- also for maxmemory
+  allow_writes(lock)
   if tonumber(number) <= last_number then
     redis.call('HSET', lock.key, SIZE_FIELD, last_value) -- so that a retry also waits for the replicas
     hand_off(lock, queue_head(lock), request.token_floor)
     return 'size ' .. request.permits
   end
 
-  if override then
-    delete_field(lock, PAUSE_TICKET)
-    redis.call('PEXPIRE', lock.key, format_int(DAY + HASH_TTL)) -- outlasts every lease
-  end
   local token = state.token == '0' and format_int(min_token(lock.now_us, request.token_floor)) or state.token
   local is_pause = request.permits == '0'
   local size = is_pause and limit or request.permits
-  local stored = { ticket = SIZE_FIELD, permits = '0', limit = limit, since = number, owner = size }
-  write_hold(lock, token, stored, size == limit and DAY or CENTURY)
+  local lease = size == limit and DAY or CENTURY
+  -- A pause covers the change of size, so that a failure halfway admits nobody.
   if is_pause then
     local pause = { ticket = PAUSE_TICKET, permits = format_int(limit + 1), limit = limit, owner = '' }
     write_hold(lock, token, pause, CENTURY)
     for ticket in pairs(state.holds) do
-      notify(lock, 'wanted', ticket)
+      if ticket ~= PAUSE_TICKET then
+        notify(lock, 'wanted', ticket)
+      end
     end
+  end
+  write_hold(lock, token, { ticket = SIZE_FIELD, permits = '0', limit = limit, since = number, owner = size }, lease)
+  if override and not is_pause then
+    delete_field(lock, PAUSE_TICKET)
+    redis.call('PEXPIRE', lock.key, format_int(lease + HASH_TTL)) -- outlasts every hold's lease
   end
   lock.state, lock.hash = nil, nil
   load_state(lock)

@@ -18,7 +18,8 @@ local function transfer(lock, request)
   -- A retry finds the hold under the caller's ticket.
   local source = state.holds[request.ticket] or state.holds[request.owner]
   if source then
-    delete_field(lock, source.ticket)
+    allow_writes(lock)
+    forget(state, source.ticket) -- so that the new lease can be shorter
     add_hold(lock, {
       ticket = request.ticket,
       permits = tonumber(request.permits) < tonumber(source.permits) and request.permits or source.permits,
@@ -26,6 +27,9 @@ local function transfer(lock, request)
       owner = source.ticket == request.ticket and source.owner or '', -- from an `assign` since then
       since = source.since,
     }, request.lease)
+    if source.ticket ~= request.ticket then
+      delete_field(lock, source.ticket)
+    end
   end
   local head = hand_off(lock, queue_head(lock), request.token_floor)
   return source and 'granted ' .. state.token .. (head and ' 1' or ' 0') or 'gone'

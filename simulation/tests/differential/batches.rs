@@ -10,7 +10,7 @@ use crate::workload::{self, Call, canonical};
 /// Returns calls that can be batched, alternating at random between two locks at a time.
 fn requests(seed: u64) -> Vec<Call> {
     let mut rng = Rng::with_seed(seed);
-    let mut calls = workload::generate(seed);
+    let mut calls = workload::with_plain_releases(seed);
     calls.retain(|call| call.argv[0] != "all");
     for call in &mut calls {
         // At maxmemory, a batch may admit a request that would fail alone.
@@ -76,10 +76,46 @@ fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_scri
     }
 }
 
-/// Returns the lock script without its shortcuts.
+/// Returns the lock script without its fast path.
 fn general_rules() -> String {
     mutate_script("if pcall(for_each", "if false and pcall(for_each")
-        .replace("if ARGV[1] == 'release' and", "if false and")
+        .replace("if not KEYS[3] then", "if false then")
+}
+
+#[test]
+fn general_rules_have_no_fast_path() {
+    let (mut server, general) = (Server::default(), general_rules());
+    let call = lone("acquire", 0, "1000000000 1000000000 8000 ");
+    call.run(&mut server, &general);
+    assert!(server.db.commands.iter().any(|command| command[0] == "LINDEX"));
+}
+
+fn lone(operation: &str, number: usize, terms: &str) -> Call {
+    Call {
+        now_us: simulation::START_TIME_US,
+        is_full: false,
+        keys: vec![format!("ns:{{{number}}}"), format!("ns:{{{number}}}:queue")],
+        argv: [operation, &format!("a:{number}"), terms, "0"].map(str::to_owned).into(),
+    }
+}
+
+#[test]
+fn group_of_new_names_shares_its_reads() {
+    let mut server = Server::default();
+    for (operation, commands) in [("acquire", 2 + 2 * 64), ("free", 1 + 64)] {
+        let call = |number| lone(operation, number, "1000000000 1000000000 8000 ");
+        combine(&Vec::from_iter((0..64).map(call))).run(&mut server, LOCK_SCRIPT);
+        assert_eq!(server.db.commands.len(), commands, "{operation}");
+    }
+}
+
+#[test]
+fn group_with_a_repeated_new_name_has_one_holder() {
+    let mut calls = [0, 1, 2, 3].map(|number| lone("try", number, "1000000000 1000000000 8000 "));
+    calls[3].keys = calls[1].keys.clone();
+    let replies = combine(&calls).run(&mut Server::default(), LOCK_SCRIPT);
+    assert!(replies[1].starts_with("granted"), "{replies:?}");
+    assert_eq!(replies[3], "busy");
 }
 
 #[test]
@@ -92,21 +128,8 @@ fn batch_matches_separate_calls_of_the_general_rules() {
 #[test]
 fn batch_matches_separate_calls_with_transfers_and_resizes() {
     for seed in seeds(10) {
-        let mut rng = Rng::with_seed(seed);
         let mut calls = requests(seed);
-        let mut previous_ticket = "a:0".to_owned();
-        for (index, Call { argv, .. }) in calls.iter_mut().enumerate() {
-            if argv[0] == "enter" {
-                let terms: Vec<_> = argv[2].split(' ').take(3).collect();
-                argv[2] = format!("{} {previous_ticket}", terms.join(" "));
-                argv[0] = ["transfer", "transfer", "resize", "size"][rng.usize(..4)].to_owned();
-            }
-            previous_ticket.clone_from(&argv[1]);
-            // One resize in four keeps its number, and may count as a delayed one.
-            if argv[0] == "resize" && rng.u8(..4) > 0 {
-                argv[1] = format!("a:{}", 1_000_000 + index);
-            }
-        }
+        workload::add_transfers_and_resizes(seed, &mut calls);
         compare(seed, &mut calls, LOCK_SCRIPT, LOCK_SCRIPT);
     }
 }
@@ -131,12 +154,12 @@ fn fast_paths_respect_grace_periods_and_pauses() {
 }
 
 #[test]
-fn shortcuts_match_the_general_rules_in_lone_calls() {
+fn fast_path_matches_the_general_rules_in_lone_calls() {
     let general = general_rules();
     for seed in seeds(5) {
         println!("LOCKWRIGHT_SEED={seed}");
         let (mut server, mut reference) = (Server::default(), Server::default());
-        for call in workload::generate(seed) {
+        for call in workload::with_plain_releases(seed) {
             let reply = call.run(&mut server, LOCK_SCRIPT);
             assert_eq!(reply, call.run(&mut reference, &general), "{call:?}");
             let messages = canonical(&server.db.published);
@@ -149,7 +172,10 @@ fn shortcuts_match_the_general_rules_in_lone_calls() {
 #[test]
 #[should_panic(expected = "differ")]
 fn detects_a_fast_path_that_overtakes_a_deferred_request() {
-    let script = mutate_script("if not batch.deferred[key] then", "if true then");
+    let script = mutate_script(
+        "if not deferred[key] then\n        local has_w",
+        "if true then local has_w",
+    );
     compare(0, &mut requests(0), &script, &general_rules());
 }
 
@@ -183,7 +209,7 @@ fn batch_scans_the_holders_and_the_queue_once() {
 #[test]
 #[should_panic(expected = "differ")]
 fn detects_a_fast_handoff_that_hides_contention() {
-    let script = mutate_script("local flag = waiters[2]", "local flag = false");
+    let script = mutate_script("(waiters[2] and ' 1'", "(false and ' 1'");
     for seed in 0..5 {
         compare(seed, &mut requests(seed), &script, &general_rules());
     }

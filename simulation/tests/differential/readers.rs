@@ -38,11 +38,11 @@ fn commands_beside(readers: usize, script: &str) -> [Vec<String>; 4] {
         run(call("acquire", number, 1), "granted");
     }
     let join = run(call("acquire", readers, 1), "granted");
-    let leave = run(call("release", readers, 1), "done");
+    let leave = run(call("free", readers, 1), "done");
     run(call("acquire", readers + 1, ALL_PERMITS), "queued 0");
     run(call("acquire", readers + 2, 1), "queued 1");
     let queue = run(call("acquire", readers + 3, 1), "queued 2");
-    let yield_to_writer = run(call("release", 0, 1), "done");
+    let yield_to_writer = run(call("free", 0, 1), "done");
 
     for number in 1..readers {
         let has_handed_off = run(call("release", number, 1), "done").contains(&"LPOP".to_owned());
@@ -60,7 +60,7 @@ fn work_does_not_depend_on_the_number_of_readers() {
     let many = commands_beside(1000, LOCK_SCRIPT);
     assert_eq!(many, commands_beside(10, LOCK_SCRIPT));
     assert_eq!(scans(&many), 0, "{many:?}");
-    assert_eq!(scans(&commands_beside(10, &always_scanning())), 3);
+    assert_eq!(scans(&commands_beside(10, &always_scanning())), 4);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn summary_enforces_the_limit_on_holders() {
 /// Runs random calls, most of them reads, on `script` and on the script without summaries.
 fn compare_with_scanning(seed: u64, script: &str) {
     const RECENT_TICKETS: usize = 40;
-    const OPERATIONS: [&str; 6] = ["acquire", "try", "renew", "release", "release", "end"];
+    const OPERATIONS: [&str; 6] = ["acquire", "try", "renew", "release", "free", "end"];
     println!("LOCKWRIGHT_SEED={seed}");
     let (mut rng, scanning) = (Rng::with_seed(seed), always_scanning());
     let (mut server, mut reference) = (Server::default(), Server::default());

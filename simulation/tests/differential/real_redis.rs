@@ -13,7 +13,7 @@ use crate::workload::{self, CHANNELS, Call, Coverage};
 const VIRTUAL_CLOCK: &str = "
     local server, clock = redis, table.remove(ARGV)
     local redis = { call = function(name, ...)
-        if name == 'TIME' then return { math.floor(clock / 1000000), clock % 1000000 } end
+        if name == 'TIME' then return { clock:sub(1, -7), tostring(clock % 1000000) } end
         if name == 'PEXPIRE' then return server.call(name, ..., 86400000) end
         return server.call(name, ...)
     end }
@@ -47,7 +47,7 @@ fn replies_messages_and_state_are_identical() {
 
     let script = format!("{VIRTUAL_CLOCK}{LOCK_SCRIPT}");
     let sha = Process::spawn(cli().args(["SCRIPT", "LOAD", &script])).read_line();
-    let mut calls = workload::generate(seed);
+    let mut calls = workload::with_plain_releases(seed);
     for call in &mut calls {
         call.argv.push(call.now_us.to_string());
     }
@@ -57,6 +57,7 @@ fn replies_messages_and_state_are_identical() {
     let mut real = Process::spawn(cli().stdin(File::open(input).unwrap()));
 
     let mut simulated = Server::default();
+    simulated.db.has_ordered_hashes = true;
     let mut coverage = Coverage::default();
     for call in calls {
         assert_eq!(real.read_line(), "OK", "CONFIG SET failed");

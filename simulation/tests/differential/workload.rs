@@ -90,7 +90,9 @@ pub fn generate(seed: u64) -> Vec<Call> {
                 let mut ticket = Ticket::random(rng, step, limits);
                 if is_orderly {
                     (ticket.permits, ticket.limit) = (ALL_PERMITS, ALL_PERMITS);
-                    ticket.owner.clear();
+                    if lock % 8 == 3 {
+                        ticket.owner.clear();
+                    }
                 }
                 tickets.insert(0, ticket);
                 tickets.truncate(RECENT_TICKETS);
@@ -145,6 +147,40 @@ pub fn generate(seed: u64) -> Vec<Call> {
         }
     }
     calls
+}
+
+/// Returns the calls of [`generate`], with most releases sent as `free` and the others with a long
+/// lease at times. The released scripts know neither.
+pub fn with_plain_releases(seed: u64) -> Vec<Call> {
+    let mut rng = Rng::with_seed(seed);
+    let mut calls = generate(seed);
+    for Call { argv, .. } in &mut calls {
+        let is_long = argv[1].split('.').next().is_some_and(|it| it.ends_with(['0', '4']));
+        if is_long && argv[0] != "keep" {
+            argv[2] = argv[2].replace(" 8000 ", " 600000 ");
+        } else if argv[0] == "release" && rng.u8(..4) > 0 {
+            argv[0] = "free".to_owned();
+        }
+    }
+    calls
+}
+
+/// Turns the calls of `enter` into transfers, resizes and reads of the size.
+pub fn add_transfers_and_resizes(seed: u64, calls: &mut [Call]) {
+    let mut rng = Rng::with_seed(seed);
+    let mut previous_ticket = "a:0".to_owned();
+    for (index, Call { argv, .. }) in calls.iter_mut().enumerate() {
+        if argv[0] == "enter" {
+            let terms: Vec<_> = argv[2].split(' ').take(3).collect();
+            argv[2] = format!("{} {previous_ticket}", terms.join(" "));
+            argv[0] = ["transfer", "transfer", "resize", "size"][rng.usize(..4)].to_owned();
+        }
+        previous_ticket.clone_from(&argv[1]);
+        // One resize in four keeps its number, and may count as a delayed one.
+        if argv[0] == "resize" && rng.u8(..4) > 0 {
+            argv[1] = format!("a:{}", 1_000_000 + index);
+        }
+    }
 }
 
 fn lock_keys(name: &str) -> Vec<String> {

@@ -82,8 +82,8 @@ fn script_tokens_ignore_the_clock() {
 #[test]
 fn script_release_discards_the_token() {
     let script = mutate_script(
-        "'HDEL', KEYS[1], ARGV[2],",
-        "'HDEL', KEYS[1], 'token', ARGV[2],",
+        "return call('HDEL', key, ticket) == 1",
+        "return call('HDEL', key, 'token', ticket) == 2",
     );
     let violation =
         find_violation(&script, None, [0].into_iter()).expect("the checker missed the bug");
@@ -113,16 +113,13 @@ fn script_kept_hold_stays_with_its_client() {
 
 #[test]
 fn script_renewal_needs_memory() {
-    let script = mutate_script("redis.call('HDEL', lock.key, request.ticket) -- also", "--");
+    let script = mutate_script("allow_writes(lock)\n  lock.state,", "lock.state,");
     assert_detected(&script, None, Faults::OutOfMemory, LockKind::Fair);
 }
 
 #[test]
 fn script_queue_never_expires() {
-    let script = mutate_script(
-        "redis.call('PEXPIRE', queue_key, ('%d'):format(QUEUE_TTL))",
-        "",
-    );
+    let script = mutate_script("redis.call('PEXPIRE', queue_key, '45000')", "");
     assert_detected(&script, None, Faults::Crashes, LockKind::Fair);
 }
 

@@ -104,10 +104,7 @@ fn assert_detected(script: &str, expected: &str) {
 
 #[test]
 fn detects_a_multi_lock_that_ignores_holders() {
-    let script = mutate_script(
-        "has_holds or redis.call('EXISTS', lock.queue_key) == 1",
-        "false",
-    );
+    let script = mutate_script("has_holds or has_waiters(lock)", "false");
     assert_detected(&script, "conflict on");
 }
 

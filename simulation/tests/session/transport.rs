@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::clock::Clock;
-use crate::encode::{self, Item};
+use crate::encode::{self, Item, OperationNames};
 use crate::node::{Connection, EventInFlight, Node, ScriptCall};
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Feature, FencedWrite, LockInfo, Operation,
@@ -26,6 +26,7 @@ struct SimulatedBackend {
     connection: Arc<Connection>,
     calls: UnboundedSender<CallInFlight>,
     client_id: String,
+    names: OperationNames,
     fenced_writes: AtomicU64,
     tasks: [AbortHandle; 2],
 }
@@ -34,6 +35,7 @@ struct CallInFlight {
     arrives_at: Instant,
     /// `None` for an atomic acquire of all the requests, which is never batched.
     operation: Option<Operation>,
+    name: &'static str,
     requests: Vec<Request>,
     reply_to: oneshot::Sender<Result<String>>,
 }
@@ -46,7 +48,7 @@ fn encode_batch(batch: &[CallInFlight]) -> ScriptCall {
             let lock = &request.lock;
             keys.extend([format!("{{{lock}}}"), format!("{{{lock}}}:queue")]);
             items.push(Item {
-                operation: call.operation.map_or("all", Operation::wire_name),
+                operation: call.name,
                 request,
                 token_floor: request
                     .since
@@ -83,6 +85,7 @@ pub fn open(node: &Arc<Node>, client_id: &str) -> BackendHandle {
         connection,
         calls,
         client_id: client_id.to_owned(),
+        names: OperationNames::new(client_id),
         fenced_writes: AtomicU64::new(0),
         tasks: [event_delivery.abort_handle(), call_delivery.abort_handle()],
     });
@@ -153,10 +156,15 @@ fn refusal(_: OutOfMemory) -> BackendError {
 
 impl SimulatedBackend {
     async fn send(&self, operation: Option<Operation>, requests: &[Request]) -> Result<Reply> {
+        let name = operation.map_or("all", |operation| {
+            self.names.record(operation, &requests[0]);
+            self.names.name(operation, &requests[0])
+        });
         let (reply_to, reply) = oneshot::channel();
         let _ = self.calls.send(CallInFlight {
             arrives_at: Instant::now() + self.node.latency(),
             operation,
+            name,
             requests: requests.to_vec(),
             reply_to,
         });

@@ -27,7 +27,7 @@ const CLIENTS: usize = 3;
 /// Prepended to a script, so that `TIME` returns the last argument instead of the server's clock.
 const MOCK_CLOCK: &str = "local server, clock = redis, table.remove(ARGV)
 local redis = { call = function(name, ...)
-  if name == 'TIME' then return { math.floor(clock / 1000), clock % 1000 * 1000 } end
+  if name == 'TIME' then return { clock:sub(1, -4), tostring(clock % 1000 * 1000) } end
   return server.call(name, ...)
 end, pcall = server.pcall }
 ";

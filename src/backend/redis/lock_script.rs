@@ -8,11 +8,14 @@
 /// function on each call, so uncontended requests return before the general rules are defined.
 pub const LOCK_SCRIPT: &str = concat!(
     include_str!("../../../lua/lock/header.v4.lua"),
-    include_str!("../../../lua/lock/shortcuts/lone_release.v4.lua"),
+    include_str!("../../../lua/lock/includes/constants.v4.lua"),
+    include_str!("../../../lua/lock/fast/lone.v4.lua"),
     include_str!("../../../lua/lock/includes/call.v4.lua"),
-    include_str!("../../../lua/lock/shortcuts/acquire.v4.lua"),
-    include_str!("../../../lua/lock/shortcuts/release.v4.lua"),
-    include_str!("../../../lua/lock/shortcuts/run.v4.lua"),
+    include_str!("../../../lua/lock/includes/pubsub.v4.lua"),
+    include_str!("../../../lua/lock/fast/read.v4.lua"),
+    include_str!("../../../lua/lock/fast/acquire.v4.lua"),
+    include_str!("../../../lua/lock/fast/release.v4.lua"),
+    include_str!("../../../lua/lock/fast/run.v4.lua"),
     include_str!("../../../lua/lock/includes/hold.v4.lua"),
     include_str!("../../../lua/lock/includes/events.v4.lua"),
     include_str!("../../../lua/lock/includes/state.v4.lua"),

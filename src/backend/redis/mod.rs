@@ -51,7 +51,7 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use self::batch::{Batcher, Executor, LockCommand};
+use self::batch::{Batcher, Executor, LockCommand, OperationNames};
 use self::config::ServerConfig;
 use self::connection::{ConnectionEvent, Listener};
 use self::keys::Keys;
@@ -141,6 +141,7 @@ impl RedisBackend {
             polling: polling.clone(),
             policy: policy.clone(),
             keys: keys.clone(),
+            names: OperationNames::new(&options.client_id),
             token_floor,
             token_scale,
         };

@@ -130,7 +130,7 @@ impl ScriptCall {
 mod tests {
     use super::*;
     use crate::protocol::timing::{
-        GRACE_PERIOD, HANDOFF_LEASE, HASH_TTL, QUEUE_TTL, RELAXED_LIVENESS_LEASE,
+        GRACE_PERIOD, HANDOFF_LEASE, HASH_TTL, LONG_LEASE, QUEUE_TTL, RELAXED_LIVENESS_LEASE,
     };
     use crate::protocol::{ALL_PERMITS, TOKENS_PER_GRANT};
 
@@ -142,6 +142,7 @@ mod tests {
             format!("GRACE_PERIOD = {}", GRACE_PERIOD.as_millis()),
             format!("HANDOFF_LEASE = {}", HANDOFF_LEASE.as_millis()),
             format!("HASH_TTL = {}", HASH_TTL.as_millis()),
+            format!("LONG_LEASE = {}", LONG_LEASE.as_millis()),
             format!("QUEUE_TTL = {}", QUEUE_TTL.as_millis()),
             format!(
                 "RELAXED_LIVENESS_LEASE = {}",

@@ -45,7 +45,8 @@ impl Client {
             ("renew", "gone", State::Held { .. }) | ("keep", "gone", State::Keeping { .. }) => {
                 self.mark_lost(now, id)
             }
-            ("keep", "granted", State::Keeping { .. }) | ("release", "done" | "gone", _) => {
+            ("keep", "granted", State::Keeping { .. })
+            | ("release" | "free", "done" | "gone", _) => {
                 self.tickets.remove(&id);
             }
             _ => {}

@@ -220,8 +220,10 @@ impl Client {
             State::Waiting => ("try", lease),
             State::Held { .. } => ("renew", lease),
             State::Keeping { duration, .. } => ("keep", duration),
-            State::Releasing => ("release", lease),
+            State::Releasing if ticket.has_sent_keep => ("release", lease),
+            State::Releasing => ("free", lease),
         };
+        ticket.has_sent_keep |= operation == "keep";
         let owner = request.owner.unwrap_or_default();
         self.outbox.push(Call {
             operation,

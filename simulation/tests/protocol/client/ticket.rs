@@ -62,6 +62,7 @@ pub struct Ticket {
     pub calls_sent: u32,
     pub last_sent_at: Micros,
     pub has_reply: bool,
+    pub has_sent_keep: bool,
 }
 
 impl Ticket {

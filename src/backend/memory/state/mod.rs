@@ -454,10 +454,11 @@ impl LockState {
         })
     }
 
-    /// Returns the permit limit of the current holders. That of a pause prevails.
+    /// Returns the permit limit of the current holders. That of a pause prevails, or else the
+    /// smallest.
     fn limit(&self) -> Option<u32> {
-        let first = self.holders().next().map(|holder| holder.request.limit);
-        self.paused_limit().or(first)
+        let smallest = self.holders().map(|holder| holder.request.limit).min();
+        self.paused_limit().or(smallest)
     }
 
     fn size(&self, limit: u32) -> u32 {

@@ -3,10 +3,54 @@
 //! This file imports only `protocol`, because the simulation includes it by path.
 
 use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use crate::protocol::timing::LONG_LEASE;
 use crate::protocol::{Operation, Request, Strings, codec};
 
 const GROUP_SEPARATOR: &str = "";
+
+/// Chooses the script's name for an operation.
+///
+/// `free` is a release that neither looks for a kept hold nor shortens the hash's expiry.
+pub struct OperationNames {
+    /// `<client ID>:`. Other clients' tickets may have been kept through another connection.
+    own_prefix: String,
+    /// No ticket with this or a higher number has been kept.
+    first_unkept: AtomicU64,
+}
+
+impl OperationNames {
+    pub fn new(client_id: &str) -> Self {
+        Self {
+            own_prefix: format!("{client_id}:"),
+            first_unkept: AtomicU64::new(0),
+        }
+    }
+
+    /// Must see each request before a later one of its ticket is named.
+    pub fn record(&self, operation: Operation, request: &Request) {
+        if operation.keeps_hold() {
+            self.first_unkept.fetch_max(request.number().saturating_add(1), SeqCst);
+        }
+    }
+
+    pub fn name(&self, operation: Operation, request: &Request) -> &'static str {
+        match operation {
+            Operation::Acquire if request.is_relaxed => "wait",
+            Operation::Release if request.lease <= LONG_LEASE && !self.may_be_kept(request) => {
+                "free"
+            }
+            _ => operation.wire_name(),
+        }
+    }
+
+    fn may_be_kept(&self, request: &Request) -> bool {
+        let first_unkept = self.first_unkept.load(SeqCst);
+        !request.ticket.starts_with(&self.own_prefix)
+            || (first_unkept > 0 && request.number() < first_unkept)
+    }
+}
 
 /// One request of a batch.
 #[derive(Clone, Copy)]
@@ -68,4 +112,25 @@ pub fn acquires_first<T>(batch: &mut Vec<T>, describe: impl Fn(&T) -> (Operation
     };
     let behind: Vec<_> = batch.extract_if(.., stays_behind).collect();
     batch.extend(behind);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn release_is_plain_unless_the_ticket_may_be_kept_or_its_lease_is_long() {
+        let names = OperationNames::new("a");
+        let request = |ticket| Request::for_ticket("lock", ticket);
+        let name = |request| names.name(Operation::Release, &request);
+        assert_eq!(name(request("a:5")), "free");
+        assert_eq!(name(request("ab:5")), "release");
+        let mut long = request("a:5");
+        long.lease = 2 * LONG_LEASE;
+        assert_eq!(name(long), "release");
+
+        names.record(Operation::Detach, &request("a:05.7"));
+        assert_eq!(name(request("a:05.7")), "release");
+        assert_eq!(name(request("a:6")), "free");
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use smallvec::SmallVec;
 
-use super::encode::{self, Item};
+use super::encode::{self, Item, OperationNames};
 use crate::backend::policy::ConnectionPolicy;
 use crate::backend::redis::connection::UNREPLICATED;
 use crate::backend::redis::error::{classify_caught, explain_foreign_data};
@@ -33,14 +33,6 @@ pub enum LockCommand {
 }
 
 impl LockCommand {
-    fn wire_name(self, request: &Request) -> &'static str {
-        match self {
-            Self::Apply(Operation::Acquire) if request.is_relaxed => "wait",
-            Self::Apply(operation) => operation.wire_name(),
-            Self::AcquireAll => "all",
-        }
-    }
-
     fn needs_only_the_hold(self) -> bool {
         matches!(
             self,
@@ -58,6 +50,7 @@ impl LockCommand {
 pub struct Executor {
     pub router: Arc<Router>,
     pub keys: Keys,
+    pub names: OperationNames,
     /// The minimum for new tokens. It keeps them rising after a failover to a server whose clock
     /// is behind.
     pub token_floor: Arc<AtomicI64>,
@@ -119,7 +112,10 @@ impl Executor {
         let hint = request.token_hint;
         let uses_hint = command.needs_only_the_hold() || matches!(hint, Some(TokenHint::Match(_)));
         Item {
-            operation: command.wire_name(request),
+            operation: match command {
+                LockCommand::Apply(operation) => self.names.name(operation, request),
+                LockCommand::AcquireAll => "all",
+            },
             request,
             token_floor: if let Some(since) = request.since {
                 since.cast_signed()

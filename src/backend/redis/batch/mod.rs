@@ -33,6 +33,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use self::dispatcher::{BatchItem, Dispatcher, QueuedRequest};
+pub use self::encode::OperationNames;
 pub use self::executor::{Executor, LockCommand};
 use crate::protocol::{BackendError, CloseSignal, Operation, PendingReply, Reply, Request, Result};
 use crate::runtime;
@@ -88,6 +89,7 @@ impl Batcher {
 
     /// Sends a request, in one script call with any concurrent ones.
     pub fn submit(&self, operation: Operation, request: &Request) -> PendingReply {
+        self.executor.names.record(operation, request);
         let outstanding = Outstanding::new(&self.outstanding);
         let request = request.clone();
         // With a single other request in flight and none in the dispatcher, this request would form

@@ -1,17 +1,17 @@
 --[[
-  Runs the shortcuts, and ends the call if they have answered every request.
+  Runs the fast path, and ends the call if it has answered every request.
 
   Redis allocates each function of a script on every call, and defining the general rules costs more
-  than a whole uncontended request. The shortcuts add no rule: without this directory, the script
+  than a whole uncontended request. The fast path adds no rule: without this directory, the script
   has the same replies, messages and state.
 ]]
 
-local function run_shortcuts(batch, start, first, last)
+local function run_fast(batch, start, first, last)
   local operation = ARGV[start]
-  if operation == 'release' then
-    shortcut_releases(batch, start, first, last)
+  if operation == 'free' or operation == 'release' then
+    fast_releases(batch, start, first, last)
   elseif operation == 'acquire' or operation == 'try' or operation == 'wait' then
-    shortcut_acquires(batch, start, first, last)
+    fast_acquires(batch, start, first, last)
   else
     for index = first, last do
       batch.deferred[KEYS[2 * index - 1]] = batch.deferred[KEYS[2 * index - 1]] or true
@@ -19,8 +19,9 @@ local function run_shortcuts(batch, start, first, last)
   end
 end
 
+this_call.lone_read = lone_read
 -- After an error, the general rules repeat the failed request and report it.
-if pcall(for_each_group, run_shortcuts, this_call) and not next(this_call.deferred) then
+if pcall(for_each_group, run_fast, this_call) and not next(this_call.deferred) then
   return KEYS[3] and this_call.replies or this_call.replies[1]
 end
 

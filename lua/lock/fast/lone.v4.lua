@@ -1,0 +1,43 @@
+--[[
+  The start of the fast path: a lone request for an exclusive lock that nobody else wants.
+
+  Defining functions would add a fifth to its cost, so it has none. Converting between a number and
+  its text costs half as much as a command, so the token and the time are the clock's own digits.
+]]
+
+-- What a request that needs more than this file has read: its hash, or `true` for an existing queue.
+local lone_read
+
+if not KEYS[3] then
+  local call, operation, key, ticket = redis.call, ARGV[1], KEYS[1], ARGV[2]
+  if operation == 'free' then
+    lone_read = call('EXISTS', KEYS[2]) == 1
+    if not lone_read then
+      return call('HDEL', key, ticket) == 1 and 'done' or 'gone'
+    end
+  elseif (operation == 'acquire' or operation == 'try') and ARGV[3]:find('1000000000 1000000000 ', 1, true) == 1 then
+    local hash = call('HGETALL', key)
+    local last_token = hash[2]
+    lone_read = hash
+    if not last_token or not hash[3] and hash[1] == 'token' and #last_token == 16 then
+      local time, floor = call('TIME'), ARGV[4]
+      local token = time[1] .. (#time[2] == 6 and time[2] or ('00000'):sub(#time[2]) .. time[2])
+      -- Numbers with equally many digits compare like their text. A negative floor has one more.
+      if #token == 16 and (floor == '0' or #floor == 16 and floor <= token)
+        and (not last_token or (tonumber(last_token) or math.huge) + TOKENS_PER_GRANT <= token + 0) then
+        local lease, owner = ARGV[3]:match('^(%d+)( .*)', 23)
+        lease = lease + 0
+        local since = token:sub(1, 13)
+        local expiry = since + lease
+        local low = expiry % 1e9 -- see format_int
+        local hold = ('%d%09d 1000000000 '):format((expiry - low) / 1e9, low) .. since .. owner
+        call('HSET', key, 'token', token, ticket, hold)
+        if not last_token or call('PTTL', key) < lease + QUEUE_TTL then
+          call('PEXPIRE', key, (lease < 1e9 and '%d' or '%.0f'):format(lease + HASH_TTL))
+        end
+        return 'granted ' .. token .. ' 0'
+      end
+    end
+  end
+end
+
