@@ -3,9 +3,11 @@
 use lockwright::{Client, ConnectError, LockError};
 use tokio::time::timeout;
 
+use crate::clients::wait_for_waiters;
 use crate::support::cluster::Cluster;
 use crate::support::sentinel::{Sentinel, start_primary, start_replica};
 use crate::support::server::Server;
+use crate::support::time::with_timeout;
 use crate::{Result, SECOND};
 
 #[tokio::test]
@@ -65,6 +67,31 @@ async fn holders_renew_during_a_slot_migration() -> Result {
     slots.iter().for_each(|slot| cluster.move_slot(*slot, 0, 1));
     for guard in guards {
         guard.unlock().await?;
+    }
+    Ok(())
+}
+
+/// Once the handoff has emptied the queue, the server takes that key for one that has moved.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn last_waiter_receives_the_lock_during_a_slot_migration() -> Result {
+    let cluster = Cluster::start(1, 1).await;
+    let holder = Client::connect(cluster.url()).await?;
+    let client = Client::connect(cluster.url()).await?;
+    // A reader takes the general rules, and a writer the fast path.
+    for (name, lock) in [
+        ("read", client.rw_lock("read").read()),
+        ("write", client.rw_lock("write").write()),
+    ] {
+        let guard = holder.rw_lock(name).write().await?;
+        let waiter = tokio::spawn(lock.lock());
+        wait_for_waiters(&holder, name, 1).await;
+        let slot = cluster.ok(0, &format!("CLUSTER KEYSLOT {name}")).int() as usize;
+        cluster.open_slot(slot, 0, 1);
+        with_timeout("the release", guard.unlock()).await?;
+        let next = with_timeout("the handoff", waiter).await??;
+        cluster.move_slot(slot, 0, 1);
+        next.unlock().await?;
     }
     Ok(())
 }

@@ -177,6 +177,30 @@ async fn redisson_script_declares_its_keys() -> Result {
     assert_locks_work(DRAGONFLY.serve(&server).replace("redis:", "redisson:")).await
 }
 
+/// Dragonfly checks its memory before every command. The key `full` stands for a lack of it.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn renewal_that_is_refused_memory_keeps_the_hold() -> Result {
+    let provider = Provider {
+        lua: "local function check(command)
+            if command == 'HSET' and redis.call('EXISTS', 'full') == 1 then
+              redis.call('INCR', 'full')
+              return 'ERR Out of memory'
+            end
+          end",
+        ..Provider::UNRESTRICTED
+    };
+    let server = Server::start();
+    let client = connect(provider.serve(&server)).await;
+    let guard = client.lock("a").lease(9 * SECOND).await?;
+    command(&server, "SET full 0");
+    eventually("a renewal", || command(&server, "GET full").text() != "0").await;
+    assert_eq!(command(&server, "HLEN lockwright:{a}").int(), 2);
+    command(&server, "DEL full");
+    assert!(connect(server.url()).await.lock("a").try_lock().await?.is_none());
+    Ok(guard.unlock().await?)
+}
+
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn redis_6_0_is_accepted() -> Result {

@@ -22,6 +22,9 @@ async fn idle_lock_key_expires() -> Result {
     client.lock("a").await?.unlock().await?;
     let ttl = command(&server, "PTTL lockwright:{a}").int();
     assert!((1..=90_000).contains(&ttl), "{ttl} ms");
+    client.lock("a").lease(600 * SECOND).await?.unlock().await?;
+    let ttl = command(&server, "PTTL lockwright:{a}").int();
+    assert!((1..=60_000).contains(&ttl), "{ttl} ms after a long lease");
     // The key must outlive its longest hold.
     client.semaphore("a", 2).await?.keep_for(3600 * SECOND).await?;
     client.semaphore("a", 2).await?.unlock().await?;

@@ -1,6 +1,8 @@
 //! Sends the same random script calls to two implementations and compares the results.
 
 mod batches;
+mod expiry;
+mod partial_writes;
 mod readers;
 mod real_redis;
 mod script_versions;

@@ -6,6 +6,7 @@ use std::fs;
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
+use crate::partial_writes;
 use crate::workload::{self, Coverage, canonical};
 
 /// Reads a file that `scripts/extract-release` has taken from the git history.
@@ -20,18 +21,29 @@ fn v1() -> String {
 }
 
 /// Joins the parts in the order in which the release includes them.
-fn v2() -> String {
-    let source = released_file("e20b9cf/src/backend/redis/lock_script.rs");
+fn joined(release: &str) -> String {
+    let source = released_file(&format!("{release}/src/backend/redis/lock_script.rs"));
     let parts = source.split('"').filter_map(|it| it.strip_prefix("../../../"));
-    parts.map(|part| released_file(&format!("e20b9cf/{part}"))).collect()
+    parts.map(|part| released_file(&format!("{release}/{part}"))).collect()
 }
 
-/// Returns version 1 with the two rules that later versions have added.
+fn v3() -> String {
+    joined("ada51ee")
+}
+
+/// Returns version 1 with the three rules that later versions have added.
 fn v1_with_current_rules() -> String {
-    with_exclusive_reentry(&with_early_liveness_lease(&v1()))
+    let script = with_exclusive_reentry(&with_early_liveness_lease(&v1()));
+    let rule = smallest_limit("lock.used > 0", "lock.limit", "ask.limit");
+    let count = "lock.used, lock.limit = lock.used + ask.permits, ";
+    replace_once(
+        &script,
+        &format!("{count}ask.limit"),
+        &format!("{count}{rule}"),
+    )
 }
 
-/// Returns version 2 with the one rule that version 3 has added: see [`with_exclusive_reentry`].
+/// Returns version 2 with the two rules that later versions have added.
 fn v2_with_current_rules() -> String {
     const RULE: &str = "
         for _, hold in pairs(state.holds) do
@@ -39,7 +51,25 @@ fn v2_with_current_rules() -> String {
         end
     ";
     const ANCHOR: &str = "return (permits_fit and limits_agree) or is_sole_owner";
-    replace_once(&v2(), ANCHOR, &[RULE, ANCHOR].concat())
+    let script = replace_once(&joined("e20b9cf"), ANCHOR, &[RULE, ANCHOR].concat());
+    let rule = smallest_limit("state.holder_count > 1", "state.limit", "hold.limit");
+    replace_once(
+        &script,
+        "state.limit = hold.limit",
+        &format!("state.limit = {rule}"),
+    )
+}
+
+/// Returns version 3 with the one rule that version 4 has added.
+fn v3_with_current_rules() -> String {
+    let rule = smallest_limit("true", "state.limit", "limit");
+    let anchor = "and state.limit or limit -- that";
+    replace_once(&v3(), anchor, &format!("and state.limit or {rule} -- that"))
+}
+
+/// If one owner mixes limits, the smallest applies. Before version 4, it is the last in the hash.
+fn smallest_limit(has_holders: &str, current: &str, new: &str) -> String {
+    format!("({has_holders} and tonumber({current}) < tonumber({new}) and {current} or {new})")
 }
 
 fn replace_once(script: &str, anchor: &str, replacement: &str) -> String {
@@ -82,6 +112,43 @@ fn version_1_is_interchangeable() {
 #[ignore = "needs the git history"]
 fn version_2_is_interchangeable() {
     assert_interchangeable(&v2_with_current_rules());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_3_is_interchangeable() {
+    assert_interchangeable(&v3_with_current_rules());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_3_transfers_and_resizes_alike() {
+    let script = v3_with_current_rules();
+    for seed in seeds(10) {
+        println!("LOCKWRIGHT_SEED={seed}");
+        let (mut released, mut current) = (Server::default(), Server::default());
+        let mut calls = workload::generate(seed);
+        workload::add_transfers_and_resizes(seed, &mut calls);
+        for call in calls {
+            let reply = call.run(&mut current, LOCK_SCRIPT);
+            assert_eq!(call.run(&mut released, &script), reply, "{call:?}");
+            assert_eq!(released.db.keys, current.db.keys, "{call:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs the git history"]
+#[should_panic(expected = "is lost")]
+fn detects_that_version_3_loses_holds_without_memory() {
+    partial_writes::refuse_each_allocation(0, &v3());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+#[should_panic(expected = "an emptied key")]
+fn detects_that_version_3_fails_during_a_migration() {
+    partial_writes::check_emptied_keys(0, &v3());
 }
 
 /// Compares the replies, the messages and the stored state.
