@@ -114,7 +114,9 @@ async fn clients() -> Result {
 async fn names() -> Result {
     const NAMES: usize = 1_000_000;
     let server = Server::start();
-    let client = Client::connect(server.url()).lease(Duration::from_secs(1)).await?;
+    // A pod's name makes a ticket longer than the 64 bytes that a compact hash allows.
+    let connect = Client::connect(server.url()).name("checkout-service-7d9f8b6c5d-x2k4q-1");
+    let client = connect.lease(Duration::from_secs(1)).await?;
     let (server_before, client_before) = (server_memory(&server), resident_memory()?);
     let started = Instant::now();
     for batch in 0..NAMES / 1000 {
