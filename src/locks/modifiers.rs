@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::lock::{Lock, MAX_WAIT};
-use crate::protocol::Kind;
+use crate::protocol::{Kind, MAX_LABEL_BYTES};
 
 impl Lock {
     /// Makes this a fair lock: waiters acquire it in the order in which they reached the backend.
@@ -41,8 +41,7 @@ impl Lock {
     /// Names the job that acquires the lock, for [`inspect`](crate::Client::inspect), the CLI and
     /// the dashboard.
     ///
-    /// A label is any text of up to 40 bytes; acquiring fails with
-    /// [`LockError::Refused`](crate::LockError::Refused) if it is longer. An empty label is none.
+    /// A label is any text, and is truncated to 40 bytes. An empty label is none.
     /// It is visible to everyone who can read the backend, and disables local handoff. A re-entry
     /// within one client keeps the outer label.
     ///
@@ -59,8 +58,9 @@ impl Lock {
     /// # }
     /// ```
     pub fn label(self, label: impl AsRef<str>) -> Self {
-        let label = Some(label.as_ref()).filter(|it| !it.is_empty());
-        let label = label.map(Arc::<str>::from);
+        let label = label.as_ref();
+        let longest_prefix = (1..=MAX_LABEL_BYTES).rev().find_map(|end| label.get(..end));
+        let label = longest_prefix.map(Arc::<str>::from);
         self.configure(|options| options.tags.label = label.clone())
     }
 

@@ -3,7 +3,7 @@
 use crate::engine::{LockOptions, Session};
 use crate::error::LockError;
 use crate::owner::Owner;
-use crate::protocol::{ALL_PERMITS, Feature, Kind, MAX_LABEL_BYTES, MAX_LEASE, MIN_LEASE};
+use crate::protocol::{ALL_PERMITS, Feature, Kind, MAX_LEASE, MIN_LEASE};
 
 const MAX_NAME_BYTES: usize = 512;
 const MAX_NAMES: usize = 65_536;
@@ -64,9 +64,6 @@ pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError
             )));
         }
         session.capabilities().require(Feature::PerLockLeases)?;
-    }
-    if let Some(label) = &options.tags.label {
-        size("label", label, MAX_LABEL_BYTES)?;
     }
     if options.tags.is_fair && options.kind.is_read_write() {
         session.capabilities().require(Feature::FairRwLocks)?;

@@ -41,8 +41,9 @@ async fn busy_message_shows_the_label_as_text() -> Result {
     let _running = fixture.start(running).await?;
     let busy = fixture.run("run b -n -- :").await?;
     busy.assert_error(124, " (backup)");
-    let too_long = format!("run c --label {} -- echo ran", "x".repeat(41));
-    fixture.run(&too_long).await?.assert_error(125, "40 bytes");
+    let too_long = format!("run c --label {} -- {PROGRAM} ls c", "x".repeat(41));
+    let listing = fixture.run(&too_long).await?;
+    listing.assert_code(0).assert_stdout(&format!("{:?}", "x".repeat(40)));
     Ok(())
 }
 

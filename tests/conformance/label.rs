@@ -1,6 +1,6 @@
 //! Labels, which name the job behind a ticket.
 
-use lockwright::{Client, LockError, Owner, TicketInfo};
+use lockwright::{Client, Owner, TicketInfo};
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{Backend, spawn_waiter};
@@ -46,8 +46,12 @@ pub async fn label_is_any_text_of_limited_size(backend: &Backend) -> Result {
         assert_held_as(&client, Some(label)).await?;
         guard.unlock().await?;
     }
-    let too_long = client.lock("a").label(longest + "x").await;
-    assert!(matches!(too_long, Err(LockError::Refused(_))));
+    // The limit falls between two characters, and then within one.
+    for kept in [longest, "x".repeat(39)] {
+        let guard = client.lock("a").label(format!("{kept}ü")).await?;
+        assert_held_as(&client, Some(&kept)).await?;
+        guard.unlock().await?;
+    }
     wait_until_no_locks(&client).await;
     Ok(())
 }

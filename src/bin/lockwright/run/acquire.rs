@@ -40,7 +40,7 @@ pub struct LockArgs {
     /// Acquire in FIFO order (guaranteed only if every client uses a fair lock)
     #[arg(long)]
     fair: bool,
-    /// Name this job in `ls`, the dashboard and other runs' messages (at most 40 bytes)
+    /// Name this job in `ls`, the dashboard and other runs' messages (truncated to 40 bytes)
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
     /// Acquire a read lock, shared with other readers
