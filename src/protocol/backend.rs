@@ -189,6 +189,13 @@ pub trait Backend: Send + Sync + 'static {
         Err(self.capabilities().unsupported(Feature::FencedValues))
     }
 
+    /// Returns the names of the fenced values that match a pattern with a `*`, in any order. They
+    /// may include deleted values and duplicates.
+    #[allow(dead_code, reason = "used only by the CLI")]
+    async fn list_fenced(&self, _pattern: &str) -> Result<Vec<String>> {
+        Err(self.capabilities().unsupported(Feature::FencedValues))
+    }
+
     /// Returns a statement that fails unless all `tickets` hold their locks, and otherwise blocks
     /// other holders until its transaction ends.
     fn fence_sql(&self, _tickets: &[&str]) -> Result<String> {

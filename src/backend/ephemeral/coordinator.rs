@@ -177,6 +177,9 @@ pub trait Coordinator: Send + Sync + 'static {
     /// Returns the nodes of the selected locks, in queue order for each lock.
     async fn find_nodes(&self, selection: &Selection) -> Result<Vec<Node>>;
 
+    /// Returns the names of fenced values, including at least the selected ones.
+    async fn find_values(&self, selection: &Selection) -> Result<Vec<String>>;
+
     /// Reads a fenced value linearizably. Fails if its node belongs to another application.
     async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>>;
 

@@ -202,6 +202,13 @@ impl Backend for EphemeralBackend {
         .await
     }
 
+    async fn list_fenced(&self, pattern: &str) -> Result<Vec<String>> {
+        let selection = Selection::matching(pattern);
+        let mut names = self.with_timeout(self.coordinator.find_values(&selection)).await?;
+        names.retain(|name| selection.includes(name));
+        Ok(names)
+    }
+
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
         let stored = self.with_timeout(self.coordinator.read_value(name)).await?;
         Ok(stored.and_then(|stored| Some(stored.content?.value)))

@@ -55,6 +55,12 @@ impl Keys {
         format!("{}{name}:fenced", self.prefix)
     }
 
+    /// The inverse of [`Keys::fenced_value`].
+    pub fn fenced_name(&self, key: &[u8]) -> Option<String> {
+        let name = str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?;
+        name.strip_suffix(":fenced").map(str::to_owned)
+    }
+
     /// Returns the key that prevents a node's creation. It is below no lock's name.
     pub fn tombstone(&self, path: &str) -> String {
         format!("{}{}:gone", self.prefix, node_id(path))

@@ -277,6 +277,13 @@ impl Coordinator for Etcd {
         self.reader.find_nodes(&connection, selection).await
     }
 
+    async fn find_values(&self, selection: &Selection) -> Result<Vec<String>> {
+        let connection = self.cluster.client().await?;
+        let listing = proto::RangeRequest::without_values(self.keys.matching(selection));
+        let kvs = connection.range(listing).await?.kvs;
+        Ok(kvs.iter().filter_map(|kv| self.keys.fenced_name(&kv.key)).collect())
+    }
+
     async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>> {
         let connection = self.cluster.client().await?;
         let key = self.keys.fenced_value(name);

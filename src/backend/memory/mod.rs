@@ -194,6 +194,15 @@ impl Backend for MemoryBackend {
         self.execute(|server| server.update_fenced(name, token, None)).await
     }
 
+    async fn list_fenced(&self, pattern: &str) -> Result<Vec<String>> {
+        let selection = Selection::matching(pattern);
+        self.execute(|server| {
+            let names = server.fenced_values.keys().filter(|name| selection.includes(name));
+            names.map(|name| name.to_string()).collect()
+        })
+        .await
+    }
+
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
         self.execute(|server| server.fenced_values.get(name)?.value.clone()).await
     }

@@ -204,6 +204,17 @@ impl Backend for MySqlBackend {
         self.update_fenced(name, token, None).await
     }
 
+    async fn list_fenced(&self, pattern: &str) -> Result<Vec<String>> {
+        // The query reads each special character of `LIKE` as any byte.
+        let like = self.keys.qualify(pattern).replace(['!', '%'], "_").replace('*', "%");
+        let like = literal(like);
+        let sql = format!("SELECT name FROM lockwright_fenced WHERE name LIKE {like} ESCAPE '!'");
+        let keys: Vec<String> = self.worker.query(sql).await?;
+        let selection = Selection::matching(pattern);
+        let names = keys.iter().filter_map(|key| self.keys.lock_name(key));
+        Ok(names.filter(|name| selection.includes(name)).map(str::to_owned).collect())
+    }
+
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
         let name = literal(self.keys.qualify(name));
         let sql = format!("CALL lockwright_read_fenced_v1({name})");

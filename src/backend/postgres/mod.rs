@@ -38,7 +38,7 @@ use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Check, Closer, Feature, FencedWrite,
-    LockInfo, Operation, Reply, Request, Result, TicketId, TokenHint, codec,
+    LockInfo, Operation, Reply, Request, Result, Selection, TicketId, TokenHint, codec,
 };
 use crate::url::Url;
 
@@ -247,6 +247,19 @@ impl Backend for PostgresBackend {
 
     async fn delete_fenced(&self, name: &str, token: i64) -> Result<FencedWrite> {
         self.update_fenced(name, token, None).await
+    }
+
+    async fn list_fenced(&self, pattern: &str) -> Result<Vec<String>> {
+        let sql = "SELECT name FROM lockwright.fenced
+            WHERE name LIKE replace(regexp_replace($1, '[!%_]', '_', 'g'), '*', '%') ESCAPE '!'";
+        let keys = self.connection.query(sql, &[&self.keys.qualify(pattern)]).await?;
+        // The query reads each special character of `LIKE` as any character.
+        let selection = Selection::matching(pattern);
+        Ok(keys
+            .iter()
+            .filter_map(|key| self.keys.lock_name(key))
+            .filter(|name| selection.includes(name))
+            .collect())
     }
 
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {

@@ -71,6 +71,11 @@ impl Keys {
         self.lock(name) + ":fenced"
     }
 
+    /// The inverse of [`Keys::fenced_value`].
+    pub fn fenced_name(&self, key: &str) -> Option<String> {
+        self.lock_name(key.strip_suffix(":fenced")?)
+    }
+
     /// Returns a client's pub/sub channel. The lock script derives the same name from the key and
     /// the ticket.
     pub fn channel(&self, client_id: &str) -> String {

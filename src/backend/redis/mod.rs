@@ -327,6 +327,16 @@ impl Backend for RedisBackend {
         self.update_fenced("delete", name, token, "").await
     }
 
+    async fn list_fenced(&self, pattern: &str) -> Result<Vec<String>> {
+        self.closer.signal().ensure_open()?;
+        let glob = keys::escape_glob(&self.keys.fenced_value(pattern));
+        let found = self.router.scan_hashes(&glob).await?;
+        let names = found.iter().filter_map(|key| self.keys.fenced_name(key));
+        // A `*` can also match a part of an escape sequence.
+        let selection = Selection::matching(pattern);
+        Ok(names.filter(|name| selection.includes(name)).collect())
+    }
+
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
         let mut reply = self.run_fenced(name, &["read", MAX_INLINE_READ]).await?;
         if reply == ["large"] {

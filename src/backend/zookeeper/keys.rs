@@ -174,6 +174,11 @@ pub fn lock_name(segment: &str) -> Option<String> {
     Some(unescape(segment)).filter(|name| escape(name) == segment)
 }
 
+/// The inverse of [`Keys::fenced_value`], for the last segment of its path.
+pub fn fenced_name(segment: &str) -> Option<String> {
+    segment.strip_suffix("%value").map(unescape)
+}
+
 fn escape(segment: &str) -> String {
     match segment {
         // ZooKeeper rejects relative paths.

@@ -291,6 +291,12 @@ impl Coordinator for ZooKeeper {
         self.reader.find_nodes(&client, selection).await
     }
 
+    async fn find_values(&self, _selection: &Selection) -> Result<Vec<String>> {
+        let client = self.ensemble.client().await?;
+        let children = client.after_quorum(client.list_children(self.keys.root())).await??;
+        Ok(children.names.iter().filter_map(|name| keys::fenced_name(name)).collect())
+    }
+
     async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>> {
         let client = self.ensemble.client().await?;
         let path = self.keys.fenced_value(name);
