@@ -1,13 +1,13 @@
 //! A scheduled job that every host starts, but that succeeds only once per night.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
-use lockwright::Client;
+use lockwright::{Client, current_slot};
 
 mod support;
 
-const DAY: u64 = 24 * 60 * 60;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 async fn send_report(host: u32) -> Result<()> {
     ensure!(host != 1, "the mail server is down");
@@ -29,7 +29,7 @@ async fn nightly(host: u32, scheduled: SystemTime) -> Result<()> {
 async fn main() -> Result<()> {
     // The memory backend exists only while it has a client.
     let _keep_alive = Client::connect(support::url()).await?;
-    let midnight = UNIX_EPOCH + Duration::from_secs(UNIX_EPOCH.elapsed()?.as_secs() / DAY * DAY);
+    let midnight = current_slot(DAY)?;
     for host in 1..=3 {
         nightly(host, midnight).await?;
     }

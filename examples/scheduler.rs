@@ -1,11 +1,11 @@
 //! Three hosts run the same `clokwerk` schedule, and each tick's job runs on one of them.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
 use clokwerk::{AsyncScheduler, TimeUnits};
 use futures_util::future::try_join_all;
-use lockwright::Client;
+use lockwright::{Client, current_slot};
 use tokio::time::sleep;
 
 mod support;
@@ -13,19 +13,14 @@ mod support;
 const PERIOD_SECONDS: u32 = 1;
 const TICKS: usize = 3;
 
-/// clokwerk fires at multiples of the period, but does not pass the job its scheduled time.
-fn current_tick() -> Result<u64> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    Ok(now - now % u64::from(PERIOD_SECONDS))
-}
-
 async fn sync_prices(client: &Client, host: u32) -> Result<()> {
-    let tick = current_tick()?;
+    // clokwerk fires at multiples of the period, but does not pass the job its scheduled time.
+    let slot = current_slot(Duration::from_secs(PERIOD_SECONDS.into()))?;
+    let tick = slot.duration_since(UNIX_EPOCH)?.as_secs();
     let work = async |_| {
         println!("tick {tick}: ran on host {host}");
         anyhow::Ok(())
     };
-    let slot = UNIX_EPOCH + Duration::from_secs(tick);
     if client.lock("sync-prices").call_once(slot, work).await?.is_none() {
         println!("tick {tick}: skipped on host {host}");
     }

@@ -142,7 +142,7 @@ pub use client::{Client, Config, Connect, Faults};
 pub use error::{ConnectError, LockError, LossReason, Lost, WithError};
 pub use locks::{
     Cache, Cached, CallPath, Detached, Election, Fenced, Guard, Held, Leader, LoadError, Lock,
-    RwLock,
+    RwLock, current_slot,
 };
 pub use owner::Owner;
 pub use protocol::{LockInfo, TicketInfo};

@@ -359,6 +359,31 @@ pub fn slot_not_recorded(lock: &str, failure: &impl Display) {
     warn!(lock, %failure, "the job has succeeded, but its slot was not recorded and may run again");
 }
 
+pub fn slot_record_in_future(
+    lock: &str,
+    slot: &impl Display,
+    recorded: &impl Display,
+    now: &impl Display,
+) {
+    warn!(
+        lock,
+        %slot,
+        %recorded,
+        %now,
+        "the job is skipped, because its last completed slot is in the future: correct the clock \
+         or the slot of the host that is wrong, then run `lockwright reset-slot <lock>`"
+    );
+}
+
+pub fn slot_in_1970(lock: &str, slot: &impl Display, recorded: &impl Display) {
+    warn!(
+        lock,
+        %slot,
+        %recorded,
+        "the job is skipped, because its slot is in 1970: check the unit of the time"
+    );
+}
+
 pub fn keep_for_clamped(lock: &str, requested: Duration) {
     warn!(
         lock,

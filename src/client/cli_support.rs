@@ -1,10 +1,12 @@
 //! What the `lockwright` command needs beyond the public API. Exempt from semantic versioning.
 
 pub use crate::duration::{EXPECTED as EXPECTED_DURATION, parse as parse_duration};
-pub use crate::locks::Slot;
+pub use crate::locks::{Skip, Slot, SlotRecord, SlotTime};
 pub use crate::protocol::volume::PREFIX as VOLUME_PREFIX;
 pub use crate::protocol::{Check, ClientId, Feature};
 pub use crate::url::clean as clean_url;
+
+use std::collections::BTreeMap;
 
 use super::{Client, Connect};
 use crate::error::{ConnectError, LockError};
@@ -46,6 +48,20 @@ pub async fn find_lock(client: &Client, name: &str) -> Result<Option<LockInfo>, 
     let session = client.session();
     session.ensure_open()?;
     Ok(session.with_retry(|backend| backend.inspect_one(name)).await?)
+}
+
+pub fn slot_record(client: &Client, job: &str) -> SlotRecord {
+    SlotRecord::new(client.session().clone(), job)
+}
+
+/// Returns the latest completed slot of each job whose name matches `pattern`.
+pub async fn slot_records(
+    client: &Client,
+    pattern: &str,
+) -> Result<BTreeMap<String, SlotTime>, LockError> {
+    validate::pattern(pattern)?;
+    client.session().ensure_open()?;
+    SlotRecord::list(client.session(), pattern).await
 }
 
 pub async fn diagnose(client: &Client) -> Result<Vec<Check>, LockError> {

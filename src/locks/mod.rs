@@ -32,5 +32,6 @@ pub use guard::Guard;
 pub use held::Held;
 pub use lock::Lock;
 pub use rw_lock::RwLock;
+pub use slot::current_slot;
 #[cfg(feature = "cli")]
-pub use slot::Slot;
+pub use slot::{Skip, Slot, SlotRecord, SlotTime};

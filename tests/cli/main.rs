@@ -20,6 +20,7 @@ mod release;
 mod run;
 mod run_descendants;
 mod run_jobs;
+mod slots;
 
 const MILLI: Duration = Duration::from_millis(1);
 

@@ -1,13 +1,13 @@
-//! `call_once` and `Lock::all` under cancellation and outages.
+//! `call_once` and `Lock::all` under cancellation, outages and wrong clocks.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use lockwright::{Lock, LockError, Owner};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::{HOUR, Result, SECOND, clients, poll_once};
+use crate::{HOUR, MILLI, Result, SECOND, clients, logs, poll_once};
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_job_leaks_nothing_and_records_only_finished_work() -> Result {
@@ -64,6 +64,34 @@ async fn finished_work_is_recorded_after_an_outage_or_reported_as_interrupted() 
         }
         let again = job.call_once(UNIX_EPOCH, async |_| anyhow::Ok(())).await?;
         assert_eq!(again.is_none(), is_recorded);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_skip_that_would_repeat_logs_a_warning() -> Result {
+    let [client] = clients().await;
+    let _logs = logs::collect();
+    let runs = async |slot| {
+        let ran = client.lock("job").call_once(slot, async |_| anyhow::Ok(())).await?;
+        anyhow::Ok(ran.is_some())
+    };
+    let warnings = || {
+        let lines = logs::thread_lines().into_iter();
+        lines.filter(|line| line.contains("is skipped")).collect::<Vec<_>>()
+    };
+    let past = UNIX_EPOCH + 1_000_000_000 * SECOND;
+    assert!(runs(SystemTime::now()).await? && !runs(past).await?);
+    assert_eq!(warnings(), [""; 0]);
+
+    assert!(!runs(UNIX_EPOCH + 1_000_000_000 * MILLI).await?);
+    assert!(runs(UNIX_EPOCH + 4_102_444_800 * SECOND).await? && !runs(past).await?);
+    let [wrong_unit, future] = &warnings()[..] else {
+        panic!("expected two warnings: {:?}", warnings());
+    };
+    assert!(wrong_unit.contains("1970-01-12"), "{wrong_unit}");
+    for text in ["2100-01-01T00:00:00Z", "2001-09-09T01:46:40Z", "reset-slot"] {
+        assert!(future.contains(text), "{future}");
     }
     Ok(())
 }

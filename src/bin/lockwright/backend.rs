@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockwright::cli_support::clean_url;
+use lockwright::cli_support::{clean_url, namespace};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::duration;
@@ -44,6 +44,14 @@ impl BackendArgs {
         }
         Ok(url)
     }
+}
+
+/// Names the namespace that `url` selects, for a message that nothing was found there.
+pub fn describe_namespace(url: &str) -> Result<String> {
+    Ok(match namespace(url)?.as_str() {
+        "" => "the empty namespace".to_owned(),
+        namespace => format!("namespace {namespace:?}"),
+    })
 }
 
 fn with_option(url: &str, name: &str, value: &str) -> String {

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::analysis::{self, Analysis, Analyzer, Status};
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, CLEAR_SCREEN, Format, WRAP_OFF, WRAP_ON};
-use crate::table;
+use crate::{backend, table};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,10 +39,7 @@ impl Ls {
         }
         let analysis = self.scan_until_conclusive(&client, analyzer).await?;
         if analysis.reports.is_empty() && format == Format::Text {
-            let place = match cli_support::namespace(url)?.as_str() {
-                "" => "the empty namespace".to_owned(),
-                namespace => format!("namespace {namespace:?}"),
-            };
+            let place = backend::describe_namespace(url)?;
             let message = format!("no active lock matches {:?} in {place}", self.pattern);
             return Err(CliError::new(exit::FAILURE, message));
         }

@@ -37,6 +37,7 @@ mod release;
 mod run;
 #[cfg(any(test, not(any(target_os = "linux", target_os = "android"))))]
 mod run_unsupported;
+mod slots;
 mod table;
 
 /// Run commands under distributed locks, and inspect or release locks
@@ -45,7 +46,7 @@ mod table;
 struct Cli {
     #[command(flatten)]
     backend: backend::BackendArgs,
-    /// Print JSON (ls, release and doctor)
+    /// Print JSON (ls, release, slots, reset-slot and doctor)
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -54,11 +55,13 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    Run(Run),
+    Run(Box<Run>),
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
     #[command(visible_alias = "unlock")]
     Release(release::Release),
+    Slots(slots::Slots),
+    ResetSlot(slots::ResetSlot),
     /// Check the backend's latency, permissions and configuration
     ///
     /// Exercises every operation that the backend supports. Exits with 1 if a check fails; warnings
@@ -113,6 +116,8 @@ async fn execute(cli: Cli) -> Result<exit::Code> {
         Command::Run(run) => run.execute(&url?).await,
         Command::Ls(ls) => ls.execute(&url?, format).await,
         Command::Release(release) => release.execute(&url?, format).await,
+        Command::Slots(slots) => slots.execute(&url?, format).await,
+        Command::ResetSlot(reset) => reset.execute(&url?, format).await,
         Command::Doctor => doctor::execute(&url?, format).await,
         Command::Dashboard(dashboard) => dashboard.execute(&url?).await,
         Command::Completions { shell } => Ok(generate::completions(Cli::command(), shell)),

@@ -1,11 +1,11 @@
 //! Writes to stdout and stderr. Unlike `println!`, these functions do not panic on a closed pipe.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process;
 
 use serde::Serialize;
 
-use crate::exit;
+use crate::exit::{self, CliError, Result};
 
 pub const CLEAR_LINE: &str = "\r\x1b[K";
 pub const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -62,6 +62,20 @@ pub fn stderr(text: &str) {
 /// Writes a diagnostic line to stderr.
 pub fn report(message: &str) {
     stderr(&format!("lockwright: {}\n", escape_controls(message)));
+}
+
+/// Asks a question on the terminal, and returns whether the answer is yes.
+pub fn confirm(question: &str) -> Result<bool> {
+    if !io::stdin().is_terminal() {
+        return Err(CliError::new(
+            exit::ERROR,
+            "cannot ask for confirmation: stdin is not a terminal (use --yes)",
+        ));
+    }
+    stderr(&format!("{question} [y/N] "));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Escapes control characters, so that a lock or client name cannot inject terminal sequences.

@@ -1,6 +1,5 @@
 //! `lockwright release`: force-releases a lock after confirmation.
 
-use std::io::{IsTerminal, stdin};
 use std::time::SystemTime;
 
 use lockwright::Client;
@@ -39,7 +38,8 @@ impl Release {
             Format::Text => output::stdout(&table::render_lock(&analysis.reports[0])),
             Format::Json => output::json(&analysis.reports),
         }
-        if !self.yes && !confirm()? {
+        let question = "Release this lock? Its holders may briefly overlap with the next one.";
+        if !self.yes && !output::confirm(question)? {
             return Err(not_released("was not released: cancelled"));
         }
 
@@ -50,17 +50,4 @@ impl Release {
         output::report(&format!("released lock {name:?}"));
         Ok(exit::SUCCESS)
     }
-}
-
-fn confirm() -> Result<bool> {
-    if !stdin().is_terminal() {
-        return Err(CliError::new(
-            exit::ERROR,
-            "cannot ask for confirmation: stdin is not a terminal (use --yes)",
-        ));
-    }
-    output::stderr("Release this lock? Its holders may briefly overlap with the next one. [y/N] ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

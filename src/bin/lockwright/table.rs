@@ -22,30 +22,30 @@ pub fn print(analysis: &Analysis, format: Format) {
 pub fn render(analysis: &Analysis) -> String {
     let grouped = caches::group(&analysis.reports);
     let rows = grouped.locks.iter().flat_map(|report| lock_rows(report));
-    let table = align(rows.chain(grouped.groups.iter().map(group_row)));
+    let table = align(HEADER, rows.chain(grouped.groups.iter().map(group_row)));
     table + &analysis.deadlocks.iter().map(explain).collect::<String>()
 }
 
 pub fn render_lock(report: &Report) -> String {
-    align(lock_rows(report))
+    align(HEADER, lock_rows(report))
 }
 
-fn align(rows: impl Iterator<Item = Row>) -> String {
+/// Pads the cells into columns. The last one has no heading if it is empty.
+pub fn align<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let mut rows: Vec<_> = rows.collect();
-    let mut header = HEADER.map(str::to_owned);
-    if rows.iter().all(|[.., status]| status.is_empty()) {
-        let [.., status] = &mut header;
-        status.clear();
+    let mut header = header.map(str::to_owned);
+    if rows.iter().all(|row| row[N - 1].is_empty()) {
+        header[N - 1].clear();
     }
     rows.insert(0, header);
 
-    let mut widths = [0; HEADER.len()];
+    let mut widths = [0; N];
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = cell.chars().count().max(*width);
         }
     }
-    let align = |row: &Row| {
+    let align = |row: &[String; N]| {
         let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  "));
         cells.collect::<String>().trim_end().to_owned() + "\n"
     };

@@ -1,33 +1,37 @@
 //! Running a scheduled job once per slot, with a lock and a fenced value.
 //!
-//! The fenced value `<name>:slot` is `completed <Unix time in ms>`, the latest slot whose work has
-//! succeeded. It never decreases, so it can rule a slot out even without the lock.
+//! The [record](SlotRecord) is the latest slot whose work has succeeded. Only an operator's reset
+//! lowers it, so it can rule a slot out even without the lock.
 
 use std::pin::pin;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use futures_util::TryFutureExt;
 use tokio::time::{Instant, sleep};
 
-use super::fenced::Fenced;
 use super::guard::Guard;
 use super::held::Held;
 use super::lock::Lock;
 use crate::engine::Session;
 use crate::error::{LockError, LossReason};
 use crate::owner::Owner;
-use crate::protocol::{FencedWrite, Kind};
+use crate::protocol::Kind;
 use crate::runtime::with_timers;
 use crate::telemetry;
+pub use record::SlotRecord;
+pub use time::{Skip, SlotTime, current_slot};
+
+mod record;
+mod time;
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// One scheduled time of the job that a lock protects.
 pub struct Slot {
-    record: Fenced,
-    record_name: String,
-    millis: u128,
+    record: SlotRecord,
+    time: SlotTime,
     lock: Lock,
+    started: Instant,
     /// When the lock's timeout ends. It covers every request before the work starts.
     deadline: Instant,
 }
@@ -44,11 +48,14 @@ impl Lock {
     /// scheduled time `slot` or a later one, in any client. Otherwise returns `Ok(None)`.
     ///
     /// Every host passes the time that the job was scheduled for, not the time at which it started.
-    /// Times are compared in milliseconds. While one host runs the job, the others wait for the
-    /// lock, and the next one takes over if the work fails or its host crashes.
+    /// If the scheduler does not provide it, use [`current_slot`]. Times are compared in
+    /// milliseconds. While one host runs the job, the others wait for the lock, and the next one
+    /// takes over if the work fails or its host crashes.
     ///
     /// The latest completed slot is stored in the [fenced value](crate::Fenced) `<name>:slot`,
     /// after the work has returned `Ok`. If the host crashes in between, the job runs again.
+    /// A record in the future, as a wrong clock leaves it, skips the job until then. Each such skip
+    /// logs a warning, and `lockwright reset-slot` repairs the record.
     ///
     /// Unlike `call`, it makes the futures of one [`Owner`] take turns. The work must therefore not
     /// wait for another task or process that calls this for the same name.
@@ -97,7 +104,7 @@ impl Lock {
         async move {
             let slot = Slot::new(&lock, slot)?;
             // A late host need not wait for the work of a later slot.
-            if slot.is_completed().await? {
+            if slot.check().await?.is_some() {
                 return Ok(None);
             }
             let Some(Permission { guard, turn }) = slot.acquire_if_due().await? else {
@@ -128,42 +135,66 @@ impl Slot {
                 "cannot run {name:?} once per slot: expected an exclusive lock on one name"
             )));
         }
-        let since_epoch = time.duration_since(UNIX_EPOCH).map_err(|_| {
+        let time = SlotTime::new(time).ok_or_else(|| {
             LockError::Refused(format!("invalid slot for {name:?}: expected 1970 or later"))
         })?;
-        let record_name = format!("{name}:slot");
+        let started = Instant::now();
         Ok(Self {
-            record: Fenced::new(lock.session().clone(), record_name.clone()),
-            record_name,
-            millis: since_epoch.as_millis(),
+            record: SlotRecord::new(lock.session().clone(), &name),
+            time,
             lock: lock.clone(),
-            deadline: Instant::now() + lock.timeout,
+            started,
+            deadline: started + lock.timeout,
         })
     }
 
-    /// Returns whether the job has succeeded for this slot or a later one.
-    pub async fn is_completed(&self) -> Result<bool, LockError> {
-        let latest = self.within_timeout(self.latest_completed()).await?;
-        Ok(latest >= Some(self.millis))
+    /// Returns the name of the lock.
+    pub fn job(&self) -> String {
+        self.lock.display_name()
     }
 
-    /// Returns whether the lock's holder has to run the job. Fails if its success could not be
-    /// recorded, because every waiter would then run it in turn.
-    pub async fn is_due(&self) -> Result<bool, LockError> {
-        if self.is_completed().await? {
-            return Ok(false);
+    /// Reads the record within the lock's timeout.
+    pub async fn latest_completed(&self) -> Result<Option<SlotTime>, LockError> {
+        self.within_timeout(self.record.read()).await
+    }
+
+    /// Returns the reason to skip the job, if it has succeeded for this slot or a later one.
+    pub async fn check(&self) -> Result<Option<Skip>, LockError> {
+        let Some(recorded) = self.latest_completed().await?.filter(|it| *it >= self.time) else {
+            return Ok(None);
+        };
+        let skip = Skip {
+            slot: self.time,
+            recorded,
+            waited: self.started.elapsed(),
+        };
+        let now = SlotTime::now();
+        if skip.is_due_to_future_record(now) {
+            telemetry::slot_record_in_future(&self.job(), &self.time, &recorded, &now);
+        } else if skip.is_due_to_slot_in_1970() {
+            telemetry::slot_in_1970(&self.job(), &self.time, &recorded);
         }
-        let check = self.session().with_retry(|backend| backend.ensure_writable(&self.record_name));
-        self.within_timeout(check.err_into()).await.map(|()| true)
+        Ok(Some(skip))
+    }
+
+    /// Like [`check`](Self::check), for the lock's holder. Fails if the job's success could not be
+    /// recorded, because every waiter would then run it in turn.
+    pub async fn check_as_holder(&self) -> Result<Option<Skip>, LockError> {
+        if let Some(skip) = self.check().await? {
+            return Ok(Some(skip));
+        }
+        let check =
+            self.session().with_retry(|backend| backend.ensure_writable(self.record.name()));
+        self.within_timeout(check.err_into()).await.map(|()| None)
     }
 
     /// Records the job's success, and retries while the lock, with `token` and `remaining`, lasts.
     pub async fn complete(&self, token: i64, remaining: Duration) -> Result<(), LockError> {
         let started = Instant::now();
-        let record = async || match self.latest_completed().await? {
+        let record = async || match self.record.read().await? {
             // The work may have re-entered the lock and completed a later slot.
-            Some(latest) if latest >= self.millis => Ok(()),
-            _ => self.write(token).await,
+            Some(latest) if latest >= self.time => Ok(()),
+            _ => self.record.write(token, self.time).await,
         };
         loop {
             match record().await {
@@ -186,10 +217,10 @@ impl Slot {
         };
         let is_due = async {
             if Owner::current().is_some() {
-                let companion = self.lock.companion(self.record_name.clone());
+                let companion = self.lock.companion(self.record.name().to_owned());
                 permission.turn = Some(acquire(companion).await?);
             }
-            let is_due = self.is_due().await?;
+            let is_due = self.check_as_holder().await?.is_none();
             // The checks took time, in which `close` may have been called.
             self.lock.ensure_admitted().map(|()| is_due)
         };
@@ -226,29 +257,6 @@ impl Slot {
         Err(LockError::Interrupted { lock, reason }.into())
     }
 
-    /// Returns the latest completed slot, in milliseconds since the Unix epoch.
-    async fn latest_completed(&self) -> Result<Option<u128>, LockError> {
-        let Some(text) = self.record.get().await? else {
-            return Ok(None);
-        };
-        match text.strip_prefix("completed ").map(str::parse) {
-            Some(Ok(latest)) => Ok(Some(latest)),
-            _ => Err(LockError::Refused(format!(
-                "the fenced value {:?} does not record a slot (choose another name)",
-                self.record_name
-            ))),
-        }
-    }
-
-    async fn write(&self, token: i64) -> Result<(), LockError> {
-        let (name, text) = (&self.record_name, &format!("completed {}", self.millis));
-        let write = self.session().with_retry(|backend| backend.write_record(name, token, text));
-        match write.await? {
-            FencedWrite::Written => Ok(()),
-            FencedWrite::Stale => Err(LockError::Lost),
-        }
-    }
-
     async fn within_timeout<T>(
         &self,
         request: impl Future<Output = Result<T, LockError>>,
@@ -256,7 +264,7 @@ impl Slot {
         let (session, request) = (self.session(), pin!(request));
         with_timers(pin!(session.link.fail_if_silent_at(
             self.deadline,
-            &self.record_name,
+            self.record.name(),
             request
         )))
         .await

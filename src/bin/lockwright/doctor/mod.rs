@@ -1,7 +1,7 @@
 //! `lockwright doctor`: exercises the backend's [`operations`], measures [`latency`], and checks
-//! each [`server`]'s configuration.
+//! each [`server`]'s configuration and the records of [`slots`].
 //!
-//! An operation is reported as working only after it has run. Checks use only names that start
+//! An operation is reported as working only after it has run. Checks write only to names that start
 //! with `lockwright-doctor`, so they are safe on a live backend. Start reading at [`execute`].
 
 use lockwright::{Client, cli_support};
@@ -16,6 +16,7 @@ mod latency;
 mod operations;
 mod probe;
 mod server;
+mod slots;
 
 pub async fn execute(url: &str, format: Format) -> Result<exit::Code> {
     let holder = cli_support::fail_fast(Client::connect(url)).await?;
@@ -30,6 +31,7 @@ pub async fn execute(url: &str, format: Format) -> Result<exit::Code> {
         Ok(checks) => findings.extend(checks.into_iter().map(Finding::from)),
         Err(error) => findings.push(Finding::fail(format!("configuration: {error}"))),
     }
+    findings.extend(slots::check(&holder).await);
 
     match format {
         Format::Json => output::json(&findings),

@@ -13,12 +13,13 @@ use tokio::process::Command;
 use tokio::time::sleep;
 
 use crate::exit::{self, CliError, Result};
+use crate::slots::SlotDate;
 use crate::{duration, output};
 use acquire::LockArgs;
 use ancestors::Ancestors;
 use held::HeldLocks;
 use signals::Signals;
-use slot::SlotArgs;
+use slot::{Schedule, SlotArgs};
 
 mod acquire;
 mod ancestors;
@@ -52,17 +53,23 @@ const SLOW_RELEASE_DELAY: Duration = Duration::from_secs(1);
 /// A nested `lockwright run` re-enters the locks held here, except on etcd and ZooKeeper.
 ///
 /// Exits with the command's exit code, or with 123 (lock lost or --max-hold exceeded), 124 (lock
-/// not acquired within --wait), 125 (usage or backend error), 126 (command not executable), 127
-/// (command not found) or 128+N (terminated by signal N).
+/// not acquired within --wait), 125 (usage or backend error, or a wrong slot or record), 126
+/// (command not executable), 127 (command not found) or 128+N (terminated by signal N).
 #[derive(clap::Args)]
-#[command(override_usage = "lockwright run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
+#[command(
+    override_usage = "lockwright run [OPTIONS] NAME... -- COMMAND [ARGUMENT]..."
+)]
 pub struct Run {
     #[command(flatten)]
     lock: LockArgs,
     #[command(flatten)]
     slot: SlotArgs,
     /// The program to run, and its arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(
+        last = true,
+        required = true,
+        value_name = "COMMAND"
+    )]
     command: Vec<OsString>,
     /// If the command succeeds, keep the lock held for this long (at most 24h)
     #[arg(long, value_name = "DURATION", value_parser = parse_keep)]
@@ -72,21 +79,26 @@ pub struct Run {
     max_hold: Option<Duration>,
 }
 
+/// The outcome of the wait for the locks.
+enum Admission {
+    Run(HeldLocks, Option<Box<Slot>>),
+    /// The slot is completed. Has the notice for the user.
+    Skip(String),
+}
+
 impl Run {
     pub async fn execute(self, url: &str) -> Result<exit::Code> {
-        let scheduled = self.slot.time();
+        let scheduled = self.slot.date()?;
         let mut signals = Signals::install()?;
         let client = tokio::select! {
             client = Client::connect(url) => client?,
             signal = signals.recv() => return Ok(exit_code::from_signal(signal)),
         };
         self.check_support(&client)?;
-        let slot = scheduled.map(|time| Slot::new(&self.lock.build_lock(&client), time));
-        let slot = slot.transpose()?;
 
         let ancestors = Ancestors::from_env();
-        let locks = tokio::select! {
-            locks = self.acquire_if_due(&client, &ancestors, slot.as_ref()) => locks?,
+        let admission = tokio::select! {
+            admission = self.acquire_if_due(&client, &ancestors, scheduled) => admission?,
             signal = signals.recv() => {
                 // Leave the queue before exiting, unless a second signal arrives.
                 tokio::select! {
@@ -96,11 +108,14 @@ impl Run {
                 return Ok(exit_code::from_signal(signal));
             }
         };
-        let Some(locks) = locks else {
-            if !self.lock.quiet {
-                output::report("skipped: the job has already run for this slot or a later one");
+        let (locks, slot) = match admission {
+            Admission::Run(locks, slot) => (locks, slot),
+            Admission::Skip(notice) => {
+                if !self.lock.quiet {
+                    output::report(&notice);
+                }
+                return Ok(exit::SUCCESS);
             }
-            return Ok(exit::SUCCESS);
         };
 
         let mut command = Command::new(&self.command[0]);
@@ -138,44 +153,45 @@ impl Run {
         Ok(())
     }
 
-    /// Returns `None` if the slot is completed, before or after the wait for the lock.
+    /// Checks the slot, if there is one, before and after the wait for the lock.
     async fn acquire_if_due(
         &self,
         client: &Client,
         ancestors: &Ancestors,
-        slot: Option<&Slot>,
-    ) -> Result<Option<HeldLocks>> {
-        if let Some(slot) = slot
-            && slot.is_completed().await?
-        {
-            return Ok(None);
+        scheduled: Option<SlotDate>,
+    ) -> Result<Admission> {
+        let Some(date) = scheduled else {
+            return Ok(Admission::Run(
+                self.lock.acquire(client, ancestors).await?,
+                None,
+            ));
+        };
+        let schedule = Schedule::new(&self.lock.build_lock(client), date).await?;
+        if let Some(skip) = schedule.slot.check().await? {
+            return schedule.explain(skip).map(Admission::Skip);
         }
         let locks = self.lock.acquire(client, ancestors).await?;
-        if slot.is_some() && ancestors.is_shared(&locks.owner) {
-            let _ = locks.unlock().await;
+        let refusal = if ancestors.is_shared(&locks.owner) {
             let message = "--slot and --every need a lock that no other process can enter \
                 (use a name that no enclosing run holds, and do not set LOCKWRIGHT_OWNER)";
-            return Err(CliError::new(exit::ERROR, message));
-        }
-        let is_due = match slot {
-            Some(slot) => slot.is_due().await,
-            None => Ok(true),
-        };
-        match is_due {
-            Ok(true) => Ok(Some(locks)),
-            not_due => {
-                // No command has run, so a loss does not matter.
-                let _ = locks.unlock().await;
-                Ok(not_due.map(|_| None)?)
+            Err(CliError::new(exit::ERROR, message))
+        } else {
+            match schedule.slot.check_as_holder().await {
+                Ok(None) => return Ok(Admission::Run(locks, Some(Box::new(schedule.slot)))),
+                Ok(Some(skip)) => schedule.explain(skip).map(Admission::Skip),
+                Err(error) => Err(error.into()),
             }
-        }
+        };
+        // No command has run, so a loss does not matter.
+        let _ = locks.unlock().await;
+        refusal
     }
 
     /// Records a successful command in its slot, and then gives up the locks.
     async fn finish(
         &self,
         locks: HeldLocks,
-        slot: Option<Slot>,
+        slot: Option<Box<Slot>>,
         mut outcome: Result<exit::Code>,
     ) -> Result<exit::Code> {
         if let (Some(slot), Ok(exit::SUCCESS)) = (slot, &outcome)

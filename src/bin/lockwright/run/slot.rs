@@ -1,40 +1,95 @@
-//! The scheduled time that a run belongs to.
+//! The scheduled time that a run belongs to, and what to say if it is skipped.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
+
+use lockwright::cli_support::{Skip, Slot, SlotTime};
+use lockwright::{Lock, LockError, current_slot};
 
 use crate::duration;
+use crate::exit::{self, CliError, Result};
+use crate::slots::{SlotDate, reset_command};
 
 #[derive(clap::Args)]
 pub struct SlotArgs {
     /// Run only if the command has not yet succeeded for this scheduled time or a later one: Unix
-    /// seconds, a date, or a UTC time such as 2027-03-01T03:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    slot: Option<SystemTime>,
-    /// Like --slot, with the current time rounded down to a multiple of this period, in UTC
+    /// seconds, a date, or a time such as 2027-03-01T03:00+01:00. Without an offset, it is in UTC
+    #[arg(long, value_name = "TIME", value_parser = SlotDate::parse)]
+    slot: Option<SlotDate>,
+    /// Like --slot, with the current time rounded down to a multiple of this period, in UTC. The
+    /// run may start up to 5s early
     #[arg(long, value_name = "DURATION", value_parser = parse_period, conflicts_with = "slot")]
     every: Option<Duration>,
 }
 
 impl SlotArgs {
-    pub fn time(&self) -> Option<SystemTime> {
-        self.slot.or(self.every.map(|period| {
-            let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-            UNIX_EPOCH + Duration::from_millis((now - now % period.as_millis()) as u64)
-        }))
+    pub fn date(&self) -> Result<Option<SlotDate>, LockError> {
+        let periodic = self.every.map(current_slot).transpose()?;
+        Ok(self.slot.or(periodic.map(SlotDate::at)))
     }
 }
 
-fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
-    /// The end of the year 9999. A larger number is probably in milliseconds, and as a slot it would
-    /// suppress every later run.
-    const MAX_SECONDS: u64 = 253_402_300_799;
-    let time = match text.parse() {
-        Ok(seconds) => (seconds <= MAX_SECONDS).then(|| UNIX_EPOCH + Duration::from_secs(seconds)),
-        Err(_) => humantime::parse_rfc3339_weak(text)
-            .or_else(|_| humantime::parse_rfc3339(&format!("{text}T00:00:00Z")))
-            .ok(),
-    };
-    time.ok_or("expected Unix seconds, a date, or a UTC time such as 2027-03-01T03:00:00Z")
+/// The slot of this run.
+pub struct Schedule {
+    pub slot: Slot,
+    date: SlotDate,
+    /// Whether `slot` is the date as released builds misread it.
+    is_misread: bool,
+}
+
+impl Schedule {
+    /// Continues a record in which a released build has misread this spelling of the date. That
+    /// build may still run on other hosts, and would repeat or skip every slot with a correct record.
+    pub async fn new(lock: &Lock, date: SlotDate) -> Result<Self, LockError> {
+        let mut slot = Slot::new(lock, date.time)?;
+        let mut is_misread = false;
+        if let Some(misreading) = date.misreading()
+            && let Some(record) = slot.latest_completed().await?
+            && SlotDate::misread_as(record, SlotTime::now())
+                .is_some_and(|it| it.is_spelled_like(&date))
+        {
+            (slot, is_misread) = (Slot::new(lock, misreading)?, true);
+        }
+        Ok(Self {
+            slot,
+            date,
+            is_misread,
+        })
+    }
+
+    /// Returns the notice for an ordinary skip, and an error if later runs would be skipped too.
+    pub fn explain(&self, mut skip: Skip) -> Result<String> {
+        let (job, now) = (self.slot.job(), SlotTime::now());
+        let mut misread = SlotDate::misread_as(skip.recorded, now).map(|date| date.slot_time());
+        if self.is_misread {
+            skip.slot = self.date.slot_time();
+            skip.recorded = misread.take().unwrap_or(skip.recorded);
+        }
+        let Skip { slot, recorded, .. } = skip;
+        let message = if skip.is_due_to_future_record(now) {
+            let remedy = match misread {
+                Some(date) => {
+                    format!("An older build misread the compact date of {date}. Upgrade every host")
+                }
+                None => "Correct the clock or the slot of the host that is wrong".to_owned(),
+            };
+            format!(
+                "job {job:?} did not run for the slot {slot}: its last completed slot, {recorded}, is \
+                 in the future (this host's clock shows {now}). {remedy}, then run `{}`",
+                reset_command(&job)
+            )
+        } else if skip.is_due_to_slot_in_1970() {
+            format!(
+                "job {job:?} did not run: the slot {slot} is in 1970, and its last completed slot is \
+                 {recorded} (a number counts as Unix seconds; write a date such as 2027-03-01)"
+            )
+        } else {
+            return Ok(format!(
+                "skipped: the job has already run for this slot or a later one \
+                 (this slot is {slot}, and the last completed one {recorded})"
+            ));
+        };
+        Err(CliError::new(exit::ERROR, message))
+    }
 }
 
 fn parse_period(text: &str) -> Result<Duration, &'static str> {

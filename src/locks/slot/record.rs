@@ -1,0 +1,92 @@
+//! The fenced value `<name>:slot`, which reads `completed <Unix time in ms>`.
+//!
+//! Released builds refuse any other text, so the format cannot be extended.
+
+use std::sync::Arc;
+
+use super::time::SlotTime;
+use crate::engine::Session;
+use crate::error::LockError;
+use crate::locks::fenced::Fenced;
+use crate::protocol::FencedWrite;
+
+const SUFFIX: &str = ":slot";
+
+/// The latest slot for which a job has succeeded.
+pub struct SlotRecord {
+    session: Arc<Session>,
+    name: String,
+}
+
+impl SlotRecord {
+    pub(crate) fn new(session: Arc<Session>, job: &str) -> Self {
+        let name = format!("{job}{SUFFIX}");
+        Self { session, name }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns `None` if the job has never succeeded.
+    pub async fn read(&self) -> Result<Option<SlotTime>, LockError> {
+        let Some(text) = self.read_text().await? else {
+            return Ok(None);
+        };
+        parse(&text).map(Some).ok_or_else(|| {
+            LockError::Refused(format!(
+                "the fenced value {:?} does not record a slot (choose another name)",
+                self.name
+            ))
+        })
+    }
+
+    /// Replaces the record, even with an earlier slot. `token` is that of the job's lock.
+    pub async fn write(&self, token: i64, slot: SlotTime) -> Result<(), LockError> {
+        let (name, text) = (&self.name, &format!("completed {}", slot.0));
+        let write = self.session.with_retry(|backend| backend.write_record(name, token, text));
+        match write.await? {
+            FencedWrite::Written => Ok(()),
+            FencedWrite::Stale => Err(LockError::Lost),
+        }
+    }
+
+    /// Returns the latest completed slot of each job whose name matches `pattern`.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn list(
+        session: &Arc<Session>,
+        pattern: &str,
+    ) -> Result<std::collections::BTreeMap<String, SlotTime>, LockError> {
+        use futures_util::{StreamExt, TryStreamExt, stream};
+
+        /// Small enough that a listing delays lock requests only briefly.
+        const CONCURRENT_READS: usize = 32;
+
+        let pattern = format!("{pattern}{SUFFIX}");
+        let names = if pattern.contains('*') {
+            session.with_retry(|backend| backend.list_fenced(&pattern)).await?
+        } else {
+            vec![pattern]
+        };
+        let read = |name: String| async move {
+            let session = session.clone();
+            let record = Self { session, name };
+            // An application's own value can have such a name too.
+            let slot = record.read_text().await?.as_deref().and_then(parse);
+            Ok(record.name.strip_suffix(SUFFIX).map(str::to_owned).zip(slot))
+        };
+        let records = stream::iter(names).map(read).buffer_unordered(CONCURRENT_READS);
+        records
+            .try_filter_map(|record| std::future::ready(Ok(record)))
+            .try_collect()
+            .await
+    }
+
+    async fn read_text(&self) -> Result<Option<String>, LockError> {
+        Fenced::new(self.session.clone(), self.name.clone()).get().await
+    }
+}
+
+fn parse(text: &str) -> Option<SlotTime> {
+    text.strip_prefix("completed ")?.parse().ok().map(SlotTime)
+}
