@@ -426,3 +426,29 @@ async fn shows_nested_runs_caches_kept_holds_and_labels() -> Result {
     );
     Ok(())
 }
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn shows_scheduled_jobs_and_which_are_stopped() -> Result {
+    let fixture = Fixture::new().await?;
+    crate::slots::complete(&fixture.client, MARKUP_NAME, 1_000_000_000).await?;
+    crate::slots::complete(&fixture.client, "backup", 4_102_444_800).await?;
+    let dashboard = Dashboard::start(&fixture.server.url()).await?;
+    let response = request(dashboard.port, "GET /slots", "", "").await?;
+    assert_eq!(
+        serde_json::from_str::<Value>(&response.body)?[1]["status"],
+        "future"
+    );
+
+    let page = dashboard.open("/").await?;
+    page.wait_for("#verdict", "1 scheduled job stopped").await?;
+    page.wait_for("#jobs[open] tbody tr", "lockwright reset-slot backup").await?;
+    page.wait_for(
+        "#jobs tr + tr",
+        &format!("{MARKUP_NAME}2001-09-09T01:46:40Z"),
+    )
+    .await?;
+    fixture.run("reset-slot backup --yes").await?.assert_code(0);
+    page.wait_for("#verdict", "Nothing is stuck").await?;
+    page.close().await
+}

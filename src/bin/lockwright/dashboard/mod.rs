@@ -16,11 +16,13 @@ use crate::exit::{self, CliError, Result};
 use crate::output;
 use access::Access;
 use handoffs::HandoffHistory;
+use jobs::Jobs;
 use poller::Poller;
 use routes::AppState;
 
 mod access;
 mod handoffs;
+mod jobs;
 mod poller;
 mod routes;
 mod trend;
@@ -57,6 +59,7 @@ impl Dashboard {
             backend_label: backend_label(url).to_owned(),
             poller: Poller::spawn(client.clone()),
             handoffs: HandoffHistory::subscribe(url),
+            jobs: Jobs::default(),
             read_only: self.read_only,
             client,
         });

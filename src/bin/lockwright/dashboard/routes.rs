@@ -14,17 +14,20 @@ use serde_json::{Value, json};
 
 use super::access;
 use super::handoffs::{self, Bucket, HandoffHistory};
+use super::jobs::Jobs;
 use super::poller::Poller;
 use super::trend::Trend;
 use crate::analysis::{Deadlock, Report};
 use crate::caches::{self, Group, Grouped};
 use crate::holders;
+use crate::slots::Job;
 
 pub struct AppState {
     pub client: Client,
     pub backend_label: String,
     pub poller: Poller,
     pub handoffs: HandoffHistory,
+    pub jobs: Jobs,
     pub read_only: bool,
 }
 
@@ -33,6 +36,7 @@ pub fn router(state: AppState) -> Router {
         .route("/", get(Html(page())))
         .route("/locks", get(|State(state)| list(state, ungrouped)))
         .route("/overview", get(|State(state)| list(state, caches::group)))
+        .route("/slots", get(slots))
         .route("/release", post(release))
         .with_state(Arc::new(state))
 }
@@ -84,6 +88,10 @@ async fn list(state: Arc<AppState>, group: fn(&[Report]) -> Grouped) -> Result<R
         deadlocks: &analysis.deadlocks,
     };
     Ok(Json(response).into_response())
+}
+
+async fn slots(State(state): State<Arc<AppState>>) -> Result<Json<Vec<Job>>, ApiError> {
+    Ok(Json(state.jobs.list(&state.client).await?))
 }
 
 #[derive(Deserialize)]

@@ -31,7 +31,7 @@ function span(ms) {
 // ---- What the server said, and what it means ----
 
 let now = 0, locks = new Map, waits = new Map, names = new Map, groups = [], circles = [], past = [], trends = [], heard = 0, lost = '', server = '', age = 0
-let readOnly = false
+let readOnly = false, jobs = [], jobsError = ''
 const opened = Date.now()
 const normal = new Set(JSON.parse(localStorage.getItem('lockwright normal') ?? '[]'))
 
@@ -126,11 +126,12 @@ function drawTop() {
   let clients = 0
   for (const lock of locks.values()) { if (lock.state) { tally[lock.state]++; sick.push(lock) } clients += queued(lock) }
   const wrong = sick.length, names = sick.sort((a, b) => a.first - b.first).slice(0, 3).map(lock => lock.name).join(', ')
-  const worst = lost ? 'lost' : Object.keys(tally).find(kind => tally[kind]) ?? 'good'
+  const stopped = jobs.filter(job => job.status === 'future')
+  const worst = lost ? 'lost' : Object.keys(tally).find(kind => tally[kind]) ?? (stopped.length ? 'still' : 'good')
   const time = new Date(heard || opened).toLocaleTimeString('en-GB')
   const title = lost ? `No response since ${time}`
     : circles.length ? (circles.length > 1 ? `${circles.length} deadlocks` : 'Deadlock')
-    : wrong ? `${many(wrong, 'lock')} to check` : 'Nothing is stuck'
+    : wrong ? `${many(wrong, 'lock')} to check` : stopped.length ? `${many(stopped.length, 'scheduled job')} stopped` : 'Nothing is stuck'
   const keys = is_cache => groups.reduce((sum, group) => sum + (group.is_cache === is_cache ? group.keys : 0), 0)
   const totals = locks.size ? `${many(locks.size - groups.length + keys(false), 'lock')} held, ${many(clients, 'client')} waiting` +
     (keys(true) ? `, ${many(keys(true), 'cached key')}` : '') : ''
@@ -207,6 +208,32 @@ function drawPast(which) {
   const [stroke, area] = figure.querySelectorAll('path')
   stroke.setAttribute('d', path)
   area.setAttribute('d', `${path}L59 40L${from} 40`)
+}
+
+// ---- Scheduled jobs ----
+
+function drawJobs() {
+  const box = $('#jobs'), stopped = jobs.filter(job => job.status === 'future').length
+  const some = jobs.filter(job => has(job.name)).sort((a, b) => (b.status === 'future') - (a.status === 'future') || !a.status - !b.status)
+  box.hidden = !jobs.length && (!jobsError || !!lost)
+  if (stopped > (box.stopped ?? 0)) box.open = true
+  box.stopped = stopped
+  put($('summary', box), jobsError ? 'Scheduled jobs could not be read' : many(jobs.length, 'scheduled job') + (stopped ? `, ${stopped} stopped` : ''))
+  fit($('tbody', box), some.slice(0, MOST), () => make('tr', '<td></td>'.repeat(4)), (row, { name, slot, time, status, advice }) => {
+    const when = slot === null ? '' : slot > now ? `in ${span(slot - now)}` : `${span(now - slot)} ago`
+    for (const [i, text] of [name, time ?? 'none', when, advice ?? ''].entries()) put(row.children[i], text)
+    row.lastChild.className = status === 'future' ? 'dead' : 'soft'
+  })
+  put($('p', box), jobsError || (some.length > MOST ? `and ${(some.length - MOST).toLocaleString('en')} more` : ''))
+}
+
+async function lookAtJobs() {
+  try {
+    const answer = await fetch('slots' + location.search, { cache: 'no-store' }), said = await answer.json()
+    if (answer.ok) jobs = said
+    jobsError = said.error ?? ''
+  } catch { jobsError = 'The dashboard server is not responding.' }
+  setTimeout(lookAtJobs, document.hidden ? 30_000 : 3000)
 }
 
 // ---- The list: only the rows in sight exist ----
@@ -433,7 +460,8 @@ addEventListener('keydown', event => {
   event.preventDefault()
 })
 function all() { find.value = only = ''; arrange(); draw(); drawTop() }
-find.oninput = () => { arrange(); draw() }
+find.oninput = () => { arrange(); drawJobs(); draw() }
+$('#jobs').ontoggle = draw
 list.onclick = event => { const row = event.target.closest('.row'); if (row) go(row.name) }
 list.onpointermove = () => { touched = performance.now() }
 $('#none button').onclick = all
@@ -464,7 +492,7 @@ function update() {
   const sick = [...locks.values()].filter(lock => lock.state).map(lock => lock.name + lock.state).join()
   const quiet = performance.now() - touched > 3000
   if (!order.length || quiet && (sick !== wrong || performance.now() - settled > CALM)) { arrange(); wrong = sick }
-  drawTop(); draw(); drawLock()
+  drawTop(); drawJobs(); draw(); drawLock()
 }
 
 let due = performance.now(), next = 0
@@ -486,3 +514,4 @@ async function look() {
 }
 document.onvisibilitychange = () => { if (!document.hidden && next) { clearTimeout(next); due = performance.now(); look() } }
 look()
+lookAtJobs()
