@@ -19,6 +19,7 @@ mod output;
 mod release;
 mod run;
 mod run_descendants;
+mod run_flock;
 mod run_jobs;
 mod slots;
 

@@ -11,7 +11,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use exit::Result;
 use output::Format;
@@ -85,7 +85,7 @@ async fn main() -> ExitCode {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     run::watchdog::run_if_invoked().await;
 
-    let cli = match Cli::try_parse() {
+    let cli = match parse_arguments() {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
             // The message can quote a lock name.
@@ -107,6 +107,14 @@ async fn main() -> ExitCode {
         error.code
     });
     ExitCode::from(code)
+}
+
+fn parse_arguments() -> Result<Cli, clap::Error> {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let cli = Cli::command();
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let cli = run::flock::adapt(cli, &arguments);
+    Cli::from_arg_matches(&cli.try_get_matches_from(arguments)?)
 }
 
 async fn execute(cli: Cli) -> Result<exit::Code> {

@@ -21,7 +21,7 @@ const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone)]
 pub struct LockArgs {
-    /// Lock names. With several names, acquires all of them or none
+    /// Lock names. Several names need a -- before the command, and are acquired all or none
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     /// Maximum time to wait for the lock, such as 10 (seconds), 500ms or 1h30m; 0 tries once. By
@@ -29,7 +29,7 @@ pub struct LockArgs {
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse)]
     wait: Option<Duration>,
     /// Try once, like --wait 0
-    #[arg(short, long, conflicts_with = "wait")]
+    #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "wait")]
     nonblock: bool,
     /// The exit code if the lock is busy
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = exit::LOCK_BUSY)]
@@ -43,6 +43,9 @@ pub struct LockArgs {
     /// Name this job in `ls`, the dashboard and other runs' messages (truncated to 40 bytes)
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
+    /// Acquire an exclusive lock, which is the default
+    #[arg(short = 'x', long, short_alias = 'e', group = "kind")]
+    pub exclusive: bool,
     /// Acquire a read lock, shared with other readers
     #[arg(short = 's', long, visible_alias = "shared", group = "kind")]
     read: bool,

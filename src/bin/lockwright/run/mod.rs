@@ -24,6 +24,7 @@ use slot::{Schedule, SlotArgs};
 mod acquire;
 mod ancestors;
 mod exit_code;
+pub mod flock;
 mod held;
 mod job;
 mod process_tree;
@@ -57,7 +58,9 @@ const SLOW_RELEASE_DELAY: Duration = Duration::from_secs(1);
 /// (command not executable), 127 (command not found) or 128+N (terminated by signal N).
 #[derive(clap::Args)]
 #[command(
-    override_usage = "lockwright run [OPTIONS] NAME... -- COMMAND [ARGUMENT]..."
+    override_usage = "lockwright run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...
+       lockwright run [OPTIONS] NAME COMMAND [ARGUMENT]...
+       lockwright run [OPTIONS] NAME -c SCRIPT"
 )]
 pub struct Run {
     #[command(flatten)]
@@ -67,10 +70,13 @@ pub struct Run {
     /// The program to run, and its arguments
     #[arg(
         last = true,
-        required = true,
+        required_unless_present = "script",
         value_name = "COMMAND"
     )]
     command: Vec<OsString>,
+    /// Run this with $SHELL -c, or else /bin/sh -c
+    #[arg(short = 'c', long = "command", conflicts_with = "command")]
+    script: Option<OsString>,
     /// If the command succeeds, keep the lock held for this long (at most 24h)
     #[arg(long, value_name = "DURATION", value_parser = parse_keep)]
     keep: Option<Duration>,
@@ -118,9 +124,10 @@ impl Run {
             }
         };
 
-        let mut command = Command::new(&self.command[0]);
+        let words = self.script.as_ref().map_or(self.command.clone(), flock::shell_command);
+        let mut command = Command::new(&words[0]);
         command
-            .args(&self.command[1..])
+            .args(&words[1..])
             .env("LOCKWRIGHT_URL", url)
             .env("LOCKWRIGHT_NAME", locks.name())
             .env("LOCKWRIGHT_TOKEN", locks.token().to_string());
@@ -146,6 +153,16 @@ impl Run {
         if self.keep.is_some() && !supports(client, Feature::KeptHolds) {
             let message = format!(
                 "the {} backend does not support --keep (have the command record that it ran)",
+                backend_name(client)
+            );
+            return Err(CliError::new(exit::ERROR, message));
+        }
+        let has_separate_readers =
+            supports(client, Feature::IndependentRwLocks) || backend_name(client) == "Redisson";
+        if self.lock.exclusive && has_separate_readers {
+            let message = format!(
+                "-x is ambiguous on the {} backend, where a plain lock and a read/write lock are \
+                 separate (use --write to exclude --read, or else omit -x)",
                 backend_name(client)
             );
             return Err(CliError::new(exit::ERROR, message));
