@@ -1,0 +1,147 @@
+//! Runs the recipes for jobs. The functions at the top are copies of those in `docs/recipes.md`.
+
+use std::cell::Cell;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Result, bail};
+use futures_util::future::{join_all, try_join_all};
+use lockwright::{Client, Lock, LockError};
+use tokio::time::sleep;
+
+async fn sync(client: &Client, slot: SystemTime, job: impl Job) -> Result<()> {
+    let lock = client.lock("sync");
+    lock.try_call(|_| lock.call_once(slot, |_| job)).await?;
+    Ok(())
+}
+
+async fn charge(client: &Client, slot: SystemTime, job: impl Job) -> Result<()> {
+    let attempt = async |_| Ok::<_, LockError>(job.await);
+    let outcome = client.lock("charge").call_once(slot, attempt).await?;
+    outcome.unwrap_or(Ok(()))
+}
+
+async fn back_up(client: &Client, schedule: &str, slot: SystemTime, job: impl Job) -> Result<()> {
+    let exclusively = |_| client.lock("backup").call(|_| job);
+    client.lock(format!("backup:{schedule}")).call_once(slot, exclusively).await?;
+    Ok(())
+}
+
+fn pool(client: &Client) -> Lock {
+    client.semaphore("workers", 4).fair() // this number never changes
+}
+
+async fn set_pool_size(client: &Client, size: u32) -> Result<(), LockError> {
+    pool(client).resize(size).await
+}
+
+trait Job: Future<Output = Result<()>> {}
+impl<F: Future<Output = Result<()>>> Job for F {}
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+async fn hosts() -> Result<Vec<Client>> {
+    let url = format!("memory://{}", fastrand::u64(..));
+    Ok(try_join_all((0..3).map(|_| Client::connect(&url).into_future())).await?)
+}
+
+fn minute(number: u32) -> SystemTime {
+    UNIX_EPOCH + number * MINUTE
+}
+
+#[test]
+fn manual_has_the_same_code() {
+    let squeeze = |text: &str| text.split_whitespace().collect::<String>().replace(",)", ")");
+    let manual = squeeze(include_str!("../../docs/recipes.md"));
+    let source = include_str!("job_recipes.rs");
+    let recipes = source.split("\n\n").take_while(|item| !item.starts_with("trait"));
+    let recipes: Vec<_> = recipes.filter(|item| item.contains("fn ")).collect();
+    assert_eq!(recipes.len(), 5);
+    for recipe in recipes {
+        let recipe = recipe.replace("impl Job", "impl Future<Output = Result<()>>");
+        assert!(
+            manual.contains(&squeeze(&recipe)),
+            "docs/recipes.md lacks {recipe}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overrun_leaves_no_backlog() -> Result<()> {
+    let (hosts, ran) = (hosts().await?, std::sync::Mutex::new(Vec::new()));
+    let tick = async |host, number| {
+        sleep(number * MINUTE).await;
+        let job = async {
+            ran.lock().unwrap().push(number);
+            sleep(if number == 1 {
+                17 * MINUTE / 2
+            } else {
+                MINUTE / 2
+            })
+            .await;
+            Ok(())
+        };
+        sync(host, minute(number), job).await
+    };
+    let ticks = (1..=11).flat_map(|number| hosts.iter().map(move |host| (host, number)));
+    try_join_all(ticks.map(|(host, number)| tick(host, number))).await?;
+    sync(&hosts[2], minute(11), async {
+        bail!("a late host ran the slot again")
+    })
+    .await?;
+    assert_eq!(ran.into_inner()?, [1, 10, 11]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_is_reported_once_and_not_retried() -> Result<()> {
+    let (hosts, attempts) = (hosts().await?, Cell::new(0));
+    let job = async || {
+        attempts.set(attempts.get() + 1);
+        sleep(MINUTE).await;
+        bail!("card declined")
+    };
+    for number in 1..=2 {
+        let outcomes = join_all(hosts.iter().map(|host| charge(host, minute(number), job()))).await;
+        assert_eq!(
+            outcomes.iter().filter(|outcome| outcome.is_err()).count(),
+            1
+        );
+        assert_eq!(attempts.get(), number);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedules_run_separately_and_never_overlap() -> Result<()> {
+    let (hosts, runs, is_running) = (hosts().await?, Cell::new(0), Cell::new(false));
+    let job = async || {
+        assert!(!is_running.replace(true));
+        sleep(MINUTE).await;
+        is_running.set(false);
+        runs.set(runs.get() + 1);
+        Ok(())
+    };
+    let midnight = hosts.iter().flat_map(|host| {
+        ["hourly", "daily"].map(|schedule| back_up(host, schedule, minute(24 * 60), job()))
+    });
+    try_join_all(midnight).await?;
+    assert_eq!(runs.get(), 2);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_is_resized_beside_running_jobs() -> Result<()> {
+    let hosts = hosts().await?;
+    let (old, new) = (pool(&hosts[0]), pool(&hosts[1]));
+    let mut running = try_join_all((0..4).map(|_| old.lock())).await?;
+    set_pool_size(&hosts[1], 6).await?;
+    running.extend(try_join_all([old.lock(), new.lock()]).await?);
+    assert!(new.try_lock().await?.is_none());
+
+    set_pool_size(&hosts[1], 2).await?;
+    try_join_all(running.drain(2..).map(|guard| guard.unlock())).await?;
+    assert!(running.iter().all(|guard| guard.is_held()) && old.try_lock().await?.is_none());
+    running.remove(0).unlock().await?;
+    assert!(old.try_lock().await?.is_some());
+    Ok(())
+}
