@@ -6,6 +6,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
 import org.redisson.api.RAtomicLong;
 import org.redisson.api.RLock;
@@ -56,6 +57,9 @@ public class Redisson {
         try {
             switch (order[1]) {
                 case "lock" -> lock.lock();
+                case "wait" -> {
+                    return lock.tryLock(Long.parseLong(order[4]), TimeUnit.valueOf(order[5])) ? "locked" : "false";
+                }
                 case "unlock" -> lock.unlock();
                 case "count" -> {
                     RAtomicLong count = client.getAtomicLong("count");
@@ -70,7 +74,7 @@ public class Redisson {
                 }
             }
             return order[1] + "ed";
-        } catch (RuntimeException error) {
+        } catch (RuntimeException | InterruptedException error) {
             return error.toString();
         }
     }

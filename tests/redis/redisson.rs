@@ -152,3 +152,39 @@ async fn many_idle_writers_recheck_rarely_and_stay_ahead_of_readers() -> Result 
     assert!(reader_has_to_wait(&connect(redisson_url(&server)).await).await);
     Ok(())
 }
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn full_server_renews_keeps_and_passes_on_holds() -> Result {
+    let server = Server::start();
+    let client = connect(redisson_url(&server) + "?lease=6s").await;
+    let other = connect(redisson_url(&server)).await;
+    let fair = client.fair_lock("fair").await?;
+    let plain = client.lock("plain").await?;
+    let write = client.rw_lock("write").write().await?;
+    let read = client.rw_lock("read").read().await?;
+    let waiter = tokio::spawn(other.fair_lock("fair").lock());
+    wait_for_waiters(&client, "fair", 1).await;
+    // A rise in the remaining time shows a renewal.
+    let mut keys = command(&server, "KEYS *rwlock_timeout:1").strings();
+    keys.extend(["fair", "plain", "write", "read"].map(str::to_owned));
+    assert_eq!(keys.len(), 5);
+    let remaining = |key: &String| command(&server, &format!("PTTL {key}")).int();
+
+    command(&server, "CONFIG SET maxmemory 1");
+    let mut pending: Vec<_> = keys.iter().map(|key| (key, remaining(key))).collect();
+    eventually("the renewals", || {
+        pending.retain_mut(|(key, last)| {
+            let before = std::mem::replace(last, remaining(key));
+            assert!(*last > 0, "{key} has expired");
+            *last <= before
+        });
+        pending.is_empty()
+    })
+    .await;
+    plain.keep_for(SECOND).await?;
+    for guard in [fair, write, read] {
+        guard.unlock().await?;
+    }
+    Ok(with_timeout("the handoff", waiter).await??.unlock().await?)
+}

@@ -11,15 +11,15 @@ pub static LOCK: Script = Script::new(LOCK_SCRIPT);
 pub static INSPECT: Script = Script::new(include_str!("../../../lua/inspect.v2.lua"));
 pub static FENCED: Script = Script::new(include_str!("../../../lua/fenced.v3.lua"));
 pub static REDISSON: Script = Script::new(concat!(
-    include_str!("../../../lua/redisson/prelude.v2.lua"),
+    include_str!("../../../lua/redisson/prelude.v4.lua"),
     include_str!("../../../lua/redisson/ids.v2.lua"),
     include_str!("../../../lua/redisson/cluster.v3.lua"),
-    include_str!("../../../lua/redisson/state.v2.lua"),
-    include_str!("../../../lua/redisson/renew.v2.lua"),
-    include_str!("../../../lua/redisson/queue.v3.lua"),
-    include_str!("../../../lua/redisson/release.v2.lua"),
+    include_str!("../../../lua/redisson/state.v4.lua"),
+    include_str!("../../../lua/redisson/renew.v4.lua"),
+    include_str!("../../../lua/redisson/queue.v4.lua"),
+    include_str!("../../../lua/redisson/release.v4.lua"),
     include_str!("../../../lua/redisson/writers.v2.lua"),
-    include_str!("../../../lua/redisson/acquire.v2.lua"),
+    include_str!("../../../lua/redisson/acquire.v4.lua"),
 ));
 
 pub static PROBE: Script = Script::new(include_str!("../../../lua/probe.v2.lua"));

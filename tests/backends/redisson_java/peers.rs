@@ -1,6 +1,6 @@
 //! A Rust and a Java client on the same servers, and the checks that they share locks.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::select_all;
 use lockwright::{Client, Guard, Lock, LockError};
@@ -209,6 +209,34 @@ impl Peers {
             assert_eq!(index, 0);
             tasks.remove(0);
             guard??.unlock().await?;
+        }
+        Ok(())
+    }
+
+    /// Java adds its wait to the deadline of the waiter ahead, and subtracts it from those behind.
+    /// Redisson 4.8 ignores the unit, so the first wait counts as 200 ms.
+    pub async fn assert_timed_waits_keep_their_order(&mut self) -> Result {
+        for (name, wait) in [("short", "200 SECONDS"), ("long", "7200000 MILLISECONDS")] {
+            let holder = self.client.fair_lock(name).await?;
+            let first = self.rust_waiter("fair", name).await;
+            let mut waiters = Vec::new();
+            for thread in ["first", "second"] {
+                self.java.send(&format!("{thread} wait fair {name} {wait}"));
+                self.wait_for_fair_java_waiters(name, waiters.len() + 1).await;
+                waiters.push((thread, self.rust_waiter("fair", name).await));
+            }
+            holder.unlock().await?;
+            let holder = with_timeout("the first task", first).await??;
+            let deadlines = format!("redisson_lock_timeout:{{{name}}}");
+            let soon = (UNIX_EPOCH.elapsed()? + BEFORE_RECHECK).as_millis().to_string();
+            let due = Connection::to(self.ports[0]).ok(&["ZCOUNT", &deadlines, "-inf", &soon]);
+            assert_eq!(due.int(), 0, "a waiter is about to be evicted");
+            self.assert_fifo_order(Queue {
+                name: name.to_owned(),
+                holder,
+                waiters,
+            })
+            .await?;
         }
         Ok(())
     }

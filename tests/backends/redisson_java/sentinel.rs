@@ -17,6 +17,7 @@ async fn shares_locks_with_java_across_a_failover() -> Result {
     peers.assert_other_locks_exclude().await?;
     let queue = peers.queue("queue").await?;
     peers.assert_fifo_order(queue).await?;
+    peers.assert_timed_waits_keep_their_order().await?;
 
     let guard = peers.client.lock("ours").await?;
     peers.expect("one lock lock theirs", "locked").await;

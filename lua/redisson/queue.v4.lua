@@ -2,15 +2,15 @@
   The queue of a fair lock: a list of IDs, and a sorted set with the time in ms at which each waiter
   is presumed dead. Every waiter subscribes to a private channel.
 
-  Version 3 of the script differs from version 2 in this file and cluster.v3.lua.
+  A Java waiter's deadline is that of its predecessor plus its own wait, which can be anything from
+  a few ms to hours. When it leaves, it subtracts that wait from the deadlines behind it.
 ]]
 
--- Redisson's timeout per queue position, in ms. Java subtracts it whenever the queue advances.
+-- The wait, in ms, of a lockwright waiter and of Java's `lock()`.
 local POSITION_TIMEOUT = 300000
 -- How many ms the head has to acquire a free lock. Longer than the recheck interval of a head with
 -- the caller's lease, and short enough to delay the caller by less than that lease.
-local MAX_CLAIM_TIMEOUT = 2500
-local CLAIM_TIMEOUT = math.min(MAX_CLAIM_TIMEOUT, math.floor(lease * 2 / 3))
+local CLAIM_TIMEOUT = math.min(2500, math.floor(lease * 2 / 3))
 -- How many ms a lockwright waiter has to reconnect, once a disconnected one is at the head.
 local GRACE_PERIOD = math.min(2000, CLAIM_TIMEOUT)
 
@@ -105,13 +105,22 @@ local function start_claim_timeout(head)
   end
 end
 
+-- Makes the caller's deadline at least POSITION_TIMEOUT later than `time_ms`.
+local function postpone_deadline(time_ms)
+  if deadline_of(caller_id) < time_ms + POSITION_TIMEOUT then
+    redis.call('ZADD', deadlines_key, time_ms + POSITION_TIMEOUT, caller_id)
+  end
+end
+
 -- Appends the caller unless it is already waiting, and returns the number of waiters ahead.
 local function join_queue()
-  local position = redis.call('LPOS', queue_key, caller_id) or redis.call('RPUSH', queue_key, caller_id) - 1
-  local deadline = now_ms + (position + 1) * POSITION_TIMEOUT
-  if deadline_of(caller_id) < deadline then
-    redis.call('ZADD', deadlines_key, deadline, caller_id)
-  end
+  local position = redis.call('LPOS', queue_key, caller_id)
+  local predecessor = position ~= 0 and redis.call('LINDEX', queue_key, position and position - 1 or -1)
+  -- Java cannot remove an entry without a deadline, so the deadline comes first.
+  postpone_deadline(math.max(predecessor and deadline_of(predecessor) or 0, now_ms + lease))
+  position = position or redis.call('RPUSH', queue_key, caller_id) - 1
+  -- The predecessor's deadline may have been shortened for now.
+  postpone_deadline(now_ms + position * POSITION_TIMEOUT)
   return position
 end
 
@@ -123,9 +132,10 @@ local function leave_queue()
   end
   remove_waiter(caller_id)
   for _, id in ipairs(redis.call('LRANGE', queue_key, position, -1)) do
-    -- A grace period does not depend on the position.
-    if deadline_of(id) > now_ms + MAX_CLAIM_TIMEOUT then
-      redis.call('ZADD', deadlines_key, 'XX', 'INCR', -POSITION_TIMEOUT, id)
+    -- A Java waiter with a short wait has little more than the time that is being subtracted.
+    local excess = math.min(POSITION_TIMEOUT, deadline_of(id) - now_ms - POSITION_TIMEOUT)
+    if excess > 0 then
+      redis.call('ZADD', deadlines_key, 'XX', 'INCR', -excess, id)
     end
   end
   return true

@@ -96,15 +96,23 @@ local function find_hold(state, ticket)
   end
 end
 
--- Stores a hold and starts its lease. `previous` is the hold that it replaces, if any.
-local function write_hold(state, id, value, previous)
-  redis.call('HSET', lock_key, id, value)
-  if value == '1' then
-    redis.call('SET', lease_key(id, 1), 1, 'PX', lease)
-  end
+-- Starts the lease of a hold in the hash. `previous` is the hold that it replaces, if any.
+local function start_lease(state, previous)
   local is_only_hold = state.hold_count == (previous and 1 or 0)
   local ttl = is_only_hold and lease or math.max(lease, redis.call('PTTL', lock_key))
   redis.call('PEXPIRE', lock_key, ttl)
+end
+
+-- Stores a hold and starts its lease. Further arguments are a field and value to store with it.
+local function write_hold(state, id, value, previous, ...)
+  if previous then
+    allow_writes()
+  end
+  if value == '1' then
+    redis.call('SET', lease_key(id, 1), 1, 'PX', lease)
+  end
+  redis.call('HSET', lock_key, id, value, ...)
+  start_lease(state, previous)
 end
 
 -- Returns the token of the caller's or its owner's exclusive hold, or else a new one from the clock.

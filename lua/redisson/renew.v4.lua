@@ -15,9 +15,15 @@ local function renew(state)
   end
   local token = token_for_caller(state, hold)
   local id = is_keep and kept_ticket .. (hold.is_writer and ':write' or '') or hold.id
-  write_hold(state, id, hold.value, hold)
   if id ~= hold.id then
+    write_hold(state, id, hold.value, hold)
     remove_hold(state, hold)
+  else
+    -- Like Java's renewal, this needs no memory.
+    if hold.value == '1' then
+      redis.call('PEXPIRE', lease_key(id, 1), lease)
+    end
+    start_lease(state, hold)
   end
   return granted(token)
 end

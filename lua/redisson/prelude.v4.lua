@@ -1,9 +1,9 @@
 --[[
-  The Redisson script, version 2. It uses Redisson's keys and channels, so that Rust and Java
+  The Redisson script, version 4. It uses Redisson's keys and channels, so that Rust and Java
   clients exclude each other. There is no handoff: a release wakes waiters, which then retry.
 
   Input:
-    KEYS[1]   the hash of holds (see state.v2.lua). Other keys and channels are derived from it
+    KEYS[1]   the hash of holds (see state.v4.lua). Other keys and channels are derived from it
     KEYS[2..] the derived keys, in any order. They are listed only to declare them
     ARGV[1]   operation: acquire | queue | wait | try | enter | renew | keep | release | end
     ARGV[2]   kind: lock | fair | read | write
@@ -15,6 +15,9 @@
 
   The file of each operation describes its replies and events. An operation that needs a key with
   another application's data fails with WRONGTYPE, and leaves that data unchanged.
+
+  A failed command undoes no earlier one, and Dragonfly can refuse any write that needs memory. So
+  an operation adds before it removes, and never leaves a hash without a hold or a TTL.
 ]]
 
 -- Redisson's messages. In Java, WAKE_ONE also reaches a thread that starts to wait a moment later.
@@ -35,6 +38,12 @@ local now_ms = math.floor(now_us / 1000)
 
 local function subscriber_count(channel)
   return tonumber(redis.call('PUBSUB', 'NUMSUB', channel)[2])
+end
+
+-- At maxmemory, Redis lets a script allocate only if it has already written. An operation that must
+-- work there first deletes a field that does not exist.
+local function allow_writes()
+  redis.call('HDEL', lock_key, 'absent:0')
 end
 
 -- Aborts the call with the error code that Redis uses for a key of another type.

@@ -24,9 +24,9 @@ local function retain_live_holds(state)
   if longest_lease == 0 then
     return false
   end
-  redis.call('HSET', lock_key, 'mode', 'read')
   redis.call('PEXPIRE', lock_key, longest_lease)
   if state.mode == 'write' then
+    redis.call('HSET', lock_key, 'mode', 'read')
     redis.call('PUBLISH', rw_channel, WAKE_ALL)
   end
   return true

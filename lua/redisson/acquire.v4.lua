@@ -50,20 +50,26 @@ local function yield_to_waiters(state)
 end
 
 local function grant(state, previous)
-  if kind == 'fair' then
-    leave_queue()
-  elseif kind == 'write' or (kind == 'read' and not state.mode) then
-    redis.call('HSET', lock_key, 'mode', kind)
-  end
   local token = token_for_caller(state, previous)
   local id = previous and previous.id or caller_id .. (kind == 'write' and ':write' or '')
-  write_hold(state, id, kind == 'read' and '1' or '-' .. token, previous)
+  local value = kind == 'read' and '1' or '-' .. token
+  if kind == 'write' or (kind == 'read' and not state.mode) then
+    write_hold(state, id, value, previous, 'mode', kind)
+  else
+    write_hold(state, id, value, previous)
+  end
+  if kind == 'fair' then
+    leave_queue()
+  end
   return granted(token)
 end
 
 local function acquire(state)
   if kind == 'fair' and is_queue_foreign() then
     reject_foreign_data()
+  end
+  if kind == 'fair' and deadline_of(caller_id) > 0 then
+    allow_writes() -- a waiter keeps its position, and gets its turn
   end
   local previous = find_hold(state, caller_ticket)
   if previous then
