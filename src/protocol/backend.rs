@@ -81,6 +81,12 @@ pub trait Backend: Send + Sync + 'static {
     /// fail soon after. No ticket is released: a hold that remains lasts until its lease expires.
     fn close(&self) {}
 
+    /// Opens the same servers on the current runtime, for releases only, after the backend's own
+    /// runtime has shut down. It skips whatever this backend has already checked or discovered.
+    fn reopen_for_exit(&self) -> Option<BackendHandle> {
+        None
+    }
+
     /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].
     fn probe(&self) {}
 

@@ -1,17 +1,21 @@
 //! Runtimes that shut down while requests are in flight.
 
+use std::collections::HashMap;
 use std::thread;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
-use crate::harness::connect;
+use crate::harness::{command, connect, redisson_url};
+use crate::support::cluster::Cluster;
 use crate::support::proxy::{Direction, Proxy};
+use crate::support::redlock::aged_proxy;
+use crate::support::sentinel::Group;
 use crate::support::server::Server;
-use crate::support::time::with_timeout;
+use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// An in-flight request holds timers of the runtime that polled it.
@@ -120,6 +124,68 @@ fn exit_without_close_waits_for_its_releases() -> Result {
         );
         server.connection().ok(&["FLUSHALL"]);
     }
+    Ok(())
+}
+
+/// Each command before the release can cost a round trip. fred opens a connection with three.
+#[test]
+#[ignore = "needs Redis"]
+fn exit_sends_only_the_drivers_greeting_before_its_releases() -> Result {
+    let setup = Runtime::new()?;
+    let (server, cluster) = (Server::start(), setup.block_on(Cluster::start(1, 0)));
+    let group = setup.block_on(Group::start(0));
+    let voters: [Server; 3] = std::array::from_fn(|_| Server::start());
+    let proxies = voters.each_ref().map(aged_proxy);
+    let hosts = proxies.each_ref().map(|it| format!("127.0.0.1:{}", it.port()));
+    for (url, server) in [
+        (server.url(), &server),
+        (server.url() + "?polling=true", &server),
+        (redisson_url(&server), &server),
+        (cluster.url(), &cluster.nodes[0]),
+        (group.url(), &group.servers[0]),
+        (format!("redlock://{}", hosts.join(",")), &voters[0]),
+    ] {
+        // It sends nothing unless it is driven.
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let guard = runtime.block_on(async { connect(url.clone()).await.lock("a").await })?;
+        runtime.spawn(guard.run(std::future::pending::<()>()));
+        let mut monitor = server.connection();
+        monitor.ok(&["MONITOR"]);
+        drop(runtime);
+
+        // The commands by client address. Sentinels have connections too.
+        let mut commands = HashMap::<String, Vec<String>>::new();
+        let greeting = loop {
+            let line = monitor.read().text();
+            let (client, command) = line.split_once("] ").expect("a command");
+            let sent = commands.entry(client.rsplit(' ').next().unwrap().into()).or_default();
+            if command.contains("\"release\"") {
+                break sent;
+            }
+            sent.push(command.to_owned());
+        };
+        // The slot map is refreshed without delaying the release.
+        greeting.retain(|command| !command.starts_with("\"CLUSTER"));
+        assert!(greeting.len() <= 3, "{url}: {greeting:?}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn exit_authenticates_and_reloads_a_missing_script() -> Result {
+    let server = Server::start();
+    command(&server, "ACL SETUSER worker on >sesame ~* &* +@all");
+    let url = server.url().replace("//", "//worker:sesame@") + "/2?lease=1h";
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let guard = runtime.block_on(async { connect(url.clone()).await.lock("a").await })?;
+    runtime.spawn(guard.run(std::future::pending::<()>()));
+    command(&server, "SCRIPT FLUSH");
+    drop(runtime);
+    let mut admin = server.connection();
+    admin.ok(&["SELECT", "2"]);
+    let is_released = || admin.ok(&["HLEN", "lockwright:{a}"]).int() == 1;
+    Runtime::new()?.block_on(eventually("the release", is_released));
     Ok(())
 }
 

@@ -66,6 +66,13 @@ impl Cluster {
             listener,
             map: map.clone(),
         };
+        if let Some(exit) = &config.exit {
+            let primaries = BTreeSet::from_iter(exit.slots.values());
+            let connect = |address: &Address| (address.clone(), refresher.connect(address));
+            let nodes = primaries.into_iter().map(connect).collect();
+            let mut map = map.lock_unpoisoned();
+            (map.nodes, map.ranges) = (nodes, (*exit.slots).clone());
+        }
         let refresh = refresher.run(refresh_requested.clone());
         runtime::spawn(config.close_signal.until_closed(refresh));
         Self {
@@ -74,6 +81,10 @@ impl Cluster {
             refresh_requested,
             redirected_reads: Semaphore::new(MAX_REDIRECTED_READS),
         }
+    }
+
+    pub fn slot_ranges(&self) -> SlotRanges {
+        self.map.lock_unpoisoned().ranges.clone()
     }
 
     pub fn nodes(&self) -> Vec<Arc<Connection>> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::advice::Advice;
+use super::exit::Exit;
 use super::polling::Polling;
 use super::token_scale::TokenScale;
 use super::voters::Voters;
@@ -51,6 +52,8 @@ pub struct ServerConfig {
     pub advice: Advice,
     pub response_timeout: Duration,
     pub fails_fast: bool,
+    /// Set if the connections only send the releases of a client whose runtime has shut down.
+    pub exit: Option<Exit>,
     pub policy: ConnectionPolicy,
     pub polling: Polling,
     pub full_server_log: Arc<FullServerLog>,
@@ -135,6 +138,7 @@ impl ServerConfig {
             advice: Advice::for_url(url)?,
             response_timeout: RESPONSE_TIMEOUT,
             fails_fast: options.fails_fast,
+            exit: None,
             policy: ConnectionPolicy::for_lease(options.lease),
             polling: Polling::default(),
             full_server_log: Arc::default(),

@@ -38,6 +38,8 @@ pub enum Loading {
     IfMissing,
     /// All of them. A flush during a handshake, or a proxy, can leave the marker without them.
     Always,
+    /// None, and nothing is checked either. For the [`exit`](super::exit).
+    Trusted,
 }
 
 pub async fn establish(
@@ -53,6 +55,15 @@ pub async fn establish(
         connected = RawConnection::connect(config, &[]).await;
     }
     let (connection, subscription) = connected?;
+    if loading == Loading::Trusted {
+        return Ok(Established {
+            connection,
+            subscription,
+            is_subscription_pending: false,
+            has_shard_channels: false,
+            eviction_policy: None,
+        });
+    }
     let started_at = Instant::now();
     let needed = scripts::ALL.map(|script| config.polling.select(script));
     let marker = scripts::marker(&needed);

@@ -16,6 +16,7 @@
 //! | `raw_connection` | One socket's timeouts and replication waits |
 //! | `driver` | Adapts the `redis` or `fred` crate |
 //! | `config`, `error`, `keys`, `scripts` | URLs, error classes, key names, Lua sources |
+//! | `exit` | Settings for the releases after the runtime has shut down |
 //! | `polling` | The mode for servers that shard pub/sub |
 //! | `advice`, `token_scale`, `voters` | Suggested URLs, token conversion, Redlock server identity |
 
@@ -27,6 +28,7 @@ pub mod connection;
 mod driver;
 mod endpoint;
 pub mod error;
+mod exit;
 mod handshake;
 mod inspect;
 pub mod keys;
@@ -113,12 +115,13 @@ pub struct RedisBackend {
     router: Arc<Router>,
     batcher: Batcher,
     keys: Keys,
-    client_id: String,
     /// Numbers fenced writes, so that the script can reject one that arrives out of order.
     write_sequence: AtomicU64,
     polling: Polling,
     policy: ConnectionPolicy,
     closer: Closer,
+    config: ServerConfig,
+    options: BackendOptions,
 }
 
 impl RedisBackend {
@@ -132,7 +135,7 @@ impl RedisBackend {
         let policy = config.policy.clone();
         let closer = Closer::new(config.close_signal.clone());
         let router = Arc::new(Router::open(
-            config,
+            config.clone(),
             keys.channel(&options.client_id),
             listener,
         ));
@@ -152,8 +155,9 @@ impl RedisBackend {
             polling,
             policy,
             keys,
-            client_id: options.client_id.clone(),
             write_sequence: AtomicU64::new(0),
+            config,
+            options: options.clone(),
         });
         BackendHandle { backend, events }
     }
@@ -178,7 +182,7 @@ impl RedisBackend {
         value: &str,
     ) -> Result<FencedWrite> {
         let sequence = self.write_sequence.fetch_add(1, Relaxed);
-        let write_id = format!("{}:{sequence}", self.client_id);
+        let write_id = format!("{}:{sequence}", self.options.client_id);
         let args = [operation, &token.to_string(), value, &write_id];
         match self.run_fenced(name, &args).await?.concat().as_str() {
             "written" => Ok(FencedWrite::Written),
@@ -251,6 +255,13 @@ impl Backend for RedisBackend {
 
     fn close(&self) {
         self.closer.close();
+    }
+
+    fn reopen_for_exit(&self) -> Option<BackendHandle> {
+        // Under another ID, it assumes that any of this client's tickets may have been kept.
+        let mut options = self.options.clone();
+        options.client_id += ".exit";
+        Some(Self::start(self.router.exit_config(&self.config), &options))
     }
 
     fn probe(&self) {

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use super::cluster::Cluster;
 use super::config::{Discovery, ServerConfig};
 use super::connection::{Connection, Listener};
+use super::exit::Exit;
 use super::scripts::{Script, ScriptCall};
 use crate::protocol::{BackendError, Result, ServerInfo, Strings};
 
@@ -25,6 +26,23 @@ impl Router {
             }
             Discovery::Direct | Discovery::Sentinel(_) => {
                 Self::Single(Arc::new(Connection::open(config, channel, listener)))
+            }
+        }
+    }
+
+    /// Returns the configuration for the [`exit`](super::exit). `config` is this router's own.
+    pub fn exit_config(&self, config: &ServerConfig) -> ServerConfig {
+        match self {
+            Self::Single(connection) => {
+                let mut config = Exit::default().configure(config);
+                if let Some(primary) = connection.connected_address() {
+                    (config.address, config.discovery) = (primary, Discovery::Direct);
+                }
+                config
+            }
+            Self::Cluster(cluster) => {
+                let slots = Arc::new(cluster.slot_ranges());
+                Exit { slots }.configure(config)
             }
         }
     }

@@ -28,7 +28,7 @@ use self::keys::{CLIENT_CHANNEL_PREFIX, Keys, WaiterChannels, absent_key, fits_o
 use self::subscriptions::Subscriptions;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
-use super::redis::config::ServerConfig;
+use super::redis::config::{Discovery, ServerConfig};
 use super::redis::connection::{ConnectionEvent, Listener};
 use super::redis::error::explain_foreign_data;
 use super::redis::ping::reachable_name;
@@ -63,6 +63,15 @@ pub fn open(
     transport: Transport,
 ) -> Result<BackendHandle, ConnectError> {
     let config = ServerConfig::from_url(url, options, topology, transport)?;
+    Ok(start(config, options))
+}
+
+fn start(config: ServerConfig, options: &BackendOptions) -> BackendHandle {
+    let topology = match config.discovery {
+        Discovery::Direct => Topology::Standalone,
+        Discovery::Sentinel(_) => Topology::Sentinel,
+        Discovery::Cluster { .. } => Topology::Cluster,
+    };
     let (sender, events) = unbounded_channel();
     let subscriptions = Arc::new(Subscriptions::new(topology, sender.clone()));
     let listener = event_listener(subscriptions.clone(), sender);
@@ -70,11 +79,13 @@ pub fn open(
     let backend = Arc::new(RedissonBackend {
         policy: config.policy.clone(),
         closer: Closer::new(config.close_signal.clone()),
-        router: Router::open(config, channel, listener),
+        router: Router::open(config.clone(), channel, listener),
         keys: Keys::new(&options.namespace),
         subscriptions,
+        config,
+        options: options.clone(),
     });
-    Ok(BackendHandle { backend, events })
+    BackendHandle { backend, events }
 }
 
 struct RedissonBackend {
@@ -83,6 +94,8 @@ struct RedissonBackend {
     keys: Keys,
     subscriptions: Arc<Subscriptions>,
     closer: Closer,
+    config: ServerConfig,
+    options: BackendOptions,
 }
 
 impl RedissonBackend {
@@ -262,6 +275,10 @@ impl Backend for RedissonBackend {
 
     fn close(&self) {
         self.closer.close();
+    }
+
+    fn reopen_for_exit(&self) -> Option<BackendHandle> {
+        Some(start(self.router.exit_config(&self.config), &self.options))
     }
 
     fn probe(&self) {

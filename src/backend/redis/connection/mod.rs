@@ -111,6 +111,10 @@ impl Connection {
     }
 
     fn start(config: ServerConfig, channel: Option<String>, listener: Listener) -> Self {
+        let (channel, loading) = match config.exit {
+            Some(_) => (None, Loading::Trusted),
+            None => (channel, Loading::IfMissing),
+        };
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let probe_requested = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
@@ -120,7 +124,7 @@ impl Connection {
         });
         let supervisor = Supervisor {
             history: history.clone(),
-            loading: Mutex::new(Loading::IfMissing),
+            loading: Mutex::new(loading),
             channel,
             listener,
             state: sender,
@@ -144,6 +148,11 @@ impl Connection {
 
     pub fn address(&self) -> &Address {
         &self.address
+    }
+
+    /// Returns the server of the current socket. With Sentinel, that is the primary.
+    pub fn connected_address(&self) -> Option<Address> {
+        Some(self.state.borrow().as_ref().ok()?.raw.address.clone())
     }
 
     pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {

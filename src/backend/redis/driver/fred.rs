@@ -111,8 +111,15 @@ impl Driver {
             runtime: Handle::current(),
             commands,
         };
+        let handshake = async {
+            match server.exit {
+                // Releases need no RESP3, which would cost a round trip.
+                Some(_) => driver.client.wait_for_connect().await,
+                None => driver.handshake(channels).await,
+            }
+        };
         tokio::select! {
-            result = driver.handshake(channels) => result.map_err(error_text)?,
+            result = handshake => result.map_err(error_text)?,
             () = &mut subscription.stranded => return Err("connection lost".to_owned()),
             result = &mut subscription.io_task => {
                 return Err(match result {

@@ -86,6 +86,12 @@ impl Backend for Quorum {
         }
     }
 
+    fn reopen_for_exit(&self) -> Option<BackendHandle> {
+        let members = self.members.all().iter();
+        let servers = members.map(|member| member.backend.reopen_for_exit());
+        servers.collect::<Option<_>>().map(Self::open)
+    }
+
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
         self.closer.signal().ensure_open()?;
         let members = &self.members;

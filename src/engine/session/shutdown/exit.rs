@@ -2,7 +2,7 @@
 //!
 //! | Exit | Who sends the releases |
 //! |---|---|
-//! | The client's runtime shuts down | The background thread, through the standby connection |
+//! | The client's runtime shuts down | The background thread, through a connection of its own |
 //! | A synchronous program drops its last `Client` | The client itself, whose runtime keeps running |
 //!
 //! A hold whose guard still exists is released only when that guard is dropped, because its work
@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::lifecycle::Stage;
 use super::{Shutdown, abandon_tickets};
@@ -26,7 +26,6 @@ use crate::engine::session::Session;
 use crate::engine::session::link::Location;
 use crate::engine::session::release::release;
 use crate::engine::session::retry::retry_transient;
-use crate::engine::session::standby::OpenStandby;
 use crate::engine::session::ticket::Ticket;
 use crate::protocol::{Backend, BackendError, Operation, Request, Result};
 use crate::runtime::{self, EXIT_TIMEOUT, ExitBudget};
@@ -52,7 +51,7 @@ pub(super) struct Exit {
 enum Command {
     Release(Box<Request>),
     /// Dropped when the releases before it have finished.
-    Barrier(#[allow(dead_code, reason = "only dropped")] mpsc::Sender<()>),
+    Barrier(mpsc::Sender<()>),
 }
 
 impl Exit {
@@ -99,8 +98,14 @@ impl Exit {
         if commands.as_ref().is_none_or(|it| it.send(release()).is_err()) {
             let (sender, receiver) = unbounded_channel();
             let _ = commands.insert(sender).send(release());
-            let client_id = session.config.client_id.clone();
-            runtime::background().spawn(send_releases(open.clone(), client_id, receiver));
+            let (backend, standby) = (session.backend.clone(), open.clone());
+            runtime::background().spawn(async move {
+                let reopened = backend.reopen_for_exit().map(|it| it.backend);
+                drop(backend);
+                if let Some(backend) = reopened.or_else(|| standby()) {
+                    send_releases(&*backend, receiver).await;
+                }
+            });
         }
     }
 
@@ -182,35 +187,28 @@ pub fn on_session_dropped(session: &Session) {
     exit.wait_for_background();
 }
 
-/// Runs until no further command arrives.
-async fn send_releases(
-    open: OpenStandby,
-    client_id: String,
-    mut commands: UnboundedReceiver<Command>,
-) {
-    let Some(backend) = open() else {
-        return;
-    };
-    // The first ping detects what the server supports. If it fails, other shards may still work.
-    retry(|| backend.ping(&client_id)).await;
-    let mut batch = Vec::new();
+/// Runs until no further command arrives. No release waits for the reply to an earlier one.
+async fn send_releases(backend: &dyn Backend, mut commands: UnboundedReceiver<Command>) {
+    let (mut in_flight, mut barriers) = (FuturesUnordered::new(), Vec::new());
     loop {
-        match timeout(EXIT_TIMEOUT, commands.recv_many(&mut batch, usize::MAX)).await {
-            Ok(0) => return,
-            Ok(_) => release_all(&*backend, mem::take(&mut batch)).await,
-            Err(_) => commands.close(),
+        if in_flight.is_empty() {
+            barriers.clear();
+        }
+        let has_room = in_flight.len() < MAX_CONCURRENT_RELEASES;
+        tokio::select! {
+            Some(_) = in_flight.next() => {}
+            Some(command) = commands.recv(), if has_room => match command {
+                Command::Release(request) => in_flight.push(async move {
+                    retry(|| backend.call(Operation::Release, &request)).await
+                }),
+                Command::Barrier(barrier) => barriers.push(barrier),
+            },
+            () = sleep(EXIT_TIMEOUT), if in_flight.is_empty() && !commands.is_closed() => {
+                commands.close();
+            }
+            else => return,
         }
     }
-}
-
-async fn release_all(backend: &dyn Backend, batch: Vec<Command>) {
-    stream::iter(&batch)
-        .for_each_concurrent(MAX_CONCURRENT_RELEASES, |command| async move {
-            if let Command::Release(request) = command {
-                retry(|| backend.call(Operation::Release, request)).await;
-            }
-        })
-        .await;
 }
 
 /// Gives up at once if the server is down, so that it does not delay the exit.
