@@ -71,11 +71,13 @@ if KEYS[3] or not is_release then
     for index = first, last do
       local key, ticket = KEYS[2 * index - 1], ARGV[index == first and start + 1 or start + 3 + index - first]
       local hash, last_range, is_new
-      if not deferred[key] and created and not created[key] then
-        is_new, created[key] = true, true
-      elseif not deferred[key] then
-        hash, last_range = read_hash(batch, key, is_read)
-        is_new = hash and not hash[1]
+      if not deferred[key] then
+        if created and not created[key] then
+          is_new, created[key] = true, true
+        else
+          hash, last_range = read_hash(batch, key, is_read)
+          is_new = hash and not hash[1]
+        end
       end
       -- The queue needs no check, because a call that removes the last hold also hands the lock off.
       local is_free = is_new or last_range and not hash[3]
@@ -104,11 +106,12 @@ if KEYS[3] or not is_release then
           call('PEXPIRE', key, ttl)
         end
         replies[index] = reply
-      elseif last_range and may_queue and hash[3] and not hash[5] then
-        replies[index] = queue_behind_holder(key, KEYS[2 * index], hash, ticket, terms, now_us)
-      end
-      if not replies[index] then
-        deferred[key] = deferred[key] or hash or true
+      else
+        local has_one_field = last_range and hash[3] and not hash[5]
+        local queued = may_queue and has_one_field
+          and queue_behind_holder(key, KEYS[2 * index], hash, ticket, terms, now_us)
+        replies[index] = queued or nil
+        deferred[key] = not queued and (deferred[key] or hash or true) or nil
       end
     end
   end

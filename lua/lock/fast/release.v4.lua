@@ -40,17 +40,19 @@ if KEYS[3] or is_release then
     if redis.call('PTTL', key) < lease + QUEUE_TTL then
       redis.call('PEXPIRE', key, format_int(lease + HASH_TTL))
     end
-    publish(key, head, 'granted ' .. head .. ' ' .. token .. ' ' .. format_int(lease) .. (waiters[2] and ' 1' or ' 0'))
+    local lease_text = lease == HANDOFF_LEASE and '5000' or format_int(lease)
+    publish(key, head, 'granted ' .. head .. ' ' .. token .. ' ' .. lease_text .. (waiters[2] and ' 1' or ' 0'))
     return lease
   end
 
   -- Returns nil, having changed nothing, unless the ticket has the only field besides the token.
   local function release_only_hold(batch, start, index, ticket, has_waiters)
     local key, terms = KEYS[2 * index - 1], ARGV[start + 2]
-    local is_read = terms:sub(1, 13) == '1 1000000000 '
+    local share = terms:sub(1, 13)
+    local is_read, is_exclusive = share == '1 1000000000 ', share == '1000000000 10'
     local hash, last_range
     -- A semaphore may have many holders and no summary.
-    if is_read or terms:sub(1, 11) == '1000000000 ' then
+    if is_read or is_exclusive then
       hash, last_range = read_hash(batch, key, is_read)
     end
     local next_lease

@@ -1,4 +1,4 @@
-//! `cycles SOCKET TASKS CYCLES` runs a fixed number of uncontended cycles, each on a new name.
+//! `cycles SOCKET CLIENT TASKS CYCLES` runs uncontended cycles, each on a new name.
 //!
 //! `scripts/count-instructions` runs it under callgrind.
 
@@ -8,11 +8,11 @@ use tokio::task::JoinSet;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let [_, socket, tasks, cycles] = &std::env::args().collect::<Vec<_>>()[..] else {
-        bail!("usage: cycles SOCKET TASKS CYCLES")
+    let [_, socket, name, tasks, cycles] = &std::env::args().collect::<Vec<_>>()[..] else {
+        bail!("usage: cycles SOCKET CLIENT TASKS CYCLES")
     };
     let (tasks, cycles): (usize, usize) = (tasks.parse()?, cycles.parse()?);
-    let client = Client::connect(format!("redis+unix://{socket}")).await?;
+    let client = Client::connect(format!("redis+unix://{socket}")).name(name).await?;
     let run = fastrand::u32(..);
     let mut running = JoinSet::new();
     for task in 0..tasks {
