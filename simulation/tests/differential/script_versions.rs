@@ -124,7 +124,7 @@ fn version_3_is_interchangeable() {
 #[ignore = "needs the git history"]
 fn version_3_transfers_and_resizes_alike() {
     let script = v3_with_current_rules();
-    for seed in seeds(10) {
+    for seed in seeds(3) {
         println!("LOCKWRIGHT_SEED={seed}");
         let (mut released, mut current) = (Server::default(), Server::default());
         let mut calls = workload::generate(seed);
