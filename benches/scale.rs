@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --bench scale                  # all rows, on temporary servers
-//! cargo bench --bench scale -- renewals      # one of: renewals waiters clients names
+//! cargo bench --bench scale -- renewals      # one of: renewals waiters clients restart names
 //! ```
 
 use std::time::{Duration, Instant};
@@ -28,6 +28,9 @@ async fn main() -> Result {
     }
     if "clients".contains(&filter) {
         clients().await?;
+    }
+    if "restart".contains(&filter) {
+        restart().await?;
     }
     if "names".contains(&filter) {
         names().await?;
@@ -106,6 +109,56 @@ async fn clients() -> Result {
         started.elapsed() / waiting as u32
     );
     guard.unlock().await?;
+    join_all(clients.iter().map(Client::close)).await;
+    Ok(())
+}
+
+/// Restarts the server, with its data, under a long fair queue. The holder releases at once, so a
+/// client that is slow to reconnect loses its position.
+async fn restart() -> Result {
+    const CLIENTS: usize = 2000;
+    let mut server = Server::start();
+    let holder = Client::connect(server.url()).await?;
+    let guard = holder.fair_lock("a").await?;
+    let started = Instant::now();
+    let connect =
+        |n| tokio::spawn(Client::connect(server.url()).name(format!("{n}")).into_future());
+    let clients = try_join_all((0..CLIENTS).map(connect)).await?;
+    let clients = clients.into_iter().collect::<std::result::Result<Vec<_>, _>>()?;
+    println!("{CLIENTS} clients connected in {:.1?}", started.elapsed());
+
+    let take_turn = |client: &Client| {
+        let lock = client.fair_lock("a");
+        tokio::spawn(async move {
+            let guard = lock.await?;
+            let token = guard.token();
+            guard.unlock().await?;
+            anyhow::Ok(token)
+        })
+    };
+    let turns: Vec<_> = clients.iter().map(take_turn).collect();
+    let queue = loop {
+        let waiters = holder.inspect("a").await?.remove(0).waiters;
+        if waiters.len() == CLIENTS {
+            break waiters;
+        }
+        sleep(Duration::from_millis(100)).await;
+    };
+
+    println!("they were queued after {:.1?}", started.elapsed());
+    server.connection().ok(&["SAVE"]);
+    server.restart();
+    let restarted = Instant::now();
+    guard.unlock().await?;
+    let tokens = try_join_all(turns).await?.into_iter().collect::<Result<Vec<_>>>()?;
+    let elapsed = restarted.elapsed();
+    let mut in_queue_order = Vec::new();
+    for waiter in queue {
+        let (name, _) = waiter.client.split_once('-').expect("a client ID starts with the name");
+        in_queue_order.push(tokens[name.parse::<usize>()?]);
+    }
+    let overtaken = in_queue_order.windows(2).filter(|pair| pair[0] > pair[1]).count();
+    println!("all were served {elapsed:.1?} after the restart, {overtaken} of them out of order");
     join_all(clients.iter().map(Client::close)).await;
     Ok(())
 }
