@@ -159,6 +159,12 @@ impl BackendKind {
                 "only the Redis and Redlock backends report the handoffs of other clients",
             ));
         }
+        if matches!(self, Self::Redis(crate::url::Topology::Cluster, _)) {
+            // No pattern matches a shard channel.
+            return Err(ConnectError::invalid(
+                "a cluster does not report the handoffs of other clients",
+            ));
+        }
         // The ID ends the client's channel name, so a wildcard subscribes to all channels.
         options.client_id = "*".to_owned();
         self.open(url, &options)

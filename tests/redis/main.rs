@@ -47,6 +47,7 @@ mod replication;
 mod resource_usage;
 mod sentinel;
 mod server_faults;
+mod shard_channels;
 mod shutdown;
 
 mod time_limits;

@@ -87,6 +87,38 @@ impl Cluster {
         self.nodes[from].connection().call(&assign_slot.split(' ').collect::<Vec<_>>());
     }
 
+    /// Migrates a slot atomically on Valkey 9 and later, and key by key on other servers.
+    pub async fn move_slot_at_once(&self, slot: usize, from: usize, to: usize) {
+        let command = format!(
+            "CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}",
+            self.id(to)
+        );
+        match self.nodes[from].connection().call(&command.split(' ').collect::<Vec<_>>()) {
+            Reply::Error(error) if error.to_lowercase().contains("unknown subcommand") => {
+                println!("this server has no atomic slot migration");
+                self.move_slot(slot, from, to);
+            }
+            Reply::Error(error) => panic!("{command}: {error}"),
+            _ => {}
+        }
+        self.wait_for_owner(slot, to).await;
+    }
+
+    /// Waits until every node routes `slot` to `owner`.
+    pub async fn wait_for_owner(&self, slot: usize, owner: usize) {
+        let port = i64::from(self.nodes[owner].port());
+        let has_slot = |range: &Reply| {
+            matches!(range.items(), [first, last, primary, ..]
+                if (first.int()..=last.int()).contains(&(slot as i64))
+                    && primary.items()[1].int() == port)
+        };
+        let agrees = |node| self.ok(node, "CLUSTER SLOTS").items().iter().any(has_slot);
+        eventually("agreement on the slot", || {
+            (0..self.nodes.len()).all(agrees)
+        })
+        .await;
+    }
+
     fn id(&self, node: usize) -> String {
         self.ok(node, "CLUSTER MYID").text()
     }

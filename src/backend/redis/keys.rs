@@ -81,6 +81,12 @@ impl Keys {
     pub fn channel(&self, client_id: &str) -> String {
         format!("{}:wake:{client_id}", self.namespace)
     }
+
+    /// Returns the channel, in a lock's slot, for its messages to one client.
+    pub fn shard_channel(&self, name: &str, client_id: &str) -> String {
+        let tag = &self.lock(name)[self.namespace.len() + 1..];
+        self.channel(&format!("{tag}:{client_id}"))
+    }
 }
 
 /// Escapes every special character of a `SCAN` pattern except `*`.

@@ -10,7 +10,9 @@
 //! |---|---|
 //! | `batch` | Combines concurrent lock requests into one script call |
 //! | `inspect`, `ping` | List locks; check connectivity |
-//! | `router`, `cluster` | Choose the server for a key |
+//! | `inbox` | Turns messages into protocol events |
+//! | `contended` | Chooses the locks whose messages stay within their shard |
+//! | `router`, `cluster`, `sharded` | Choose the server for a key; subscribe to shard channels |
 //! | `connection` | Reconnects, and checks the server's health |
 //! | `handshake`, `sentinel`, `reauthenticate` | Validate a server; find the primary; refresh credentials |
 //! | `raw_connection` | One socket's timeouts and replication waits |
@@ -25,11 +27,13 @@ mod batch;
 mod cluster;
 pub mod config;
 pub mod connection;
+mod contended;
 mod driver;
 mod endpoint;
 pub mod error;
 mod exit;
 mod handshake;
+mod inbox;
 mod inspect;
 pub mod keys;
 mod lock_script;
@@ -40,6 +44,7 @@ mod reauthenticate;
 pub mod router;
 pub mod scripts;
 mod sentinel;
+pub mod sharded;
 #[cfg(test)]
 mod tests;
 mod token_scale;
@@ -51,11 +56,13 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::unbounded_channel;
 
 use self::batch::{Batcher, Executor, LockCommand, OperationNames};
-use self::config::ServerConfig;
-use self::connection::{ConnectionEvent, Listener};
+use self::config::{Discovery, ServerConfig};
+use self::connection::Listener;
+use self::contended::Subscriber;
+use self::inbox::Inbox;
 use self::keys::Keys;
 use self::polling::Polling;
 use self::router::Router;
@@ -65,10 +72,10 @@ use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Check, Closer, Event, Feature, FencedWrite,
-    LockInfo, Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo,
-    TOKENS_PER_GRANT, codec,
+    Backend, BackendError, BackendHandle, Capabilities, Check, Closer, Feature, FencedWrite,
+    LockInfo, Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
 };
+use crate::runtime;
 use crate::url::{Topology, Transport, Url};
 
 const CAPABILITIES: Capabilities = Capabilities {
@@ -107,7 +114,7 @@ pub fn open(
 ) -> Result<BackendHandle, ConnectError> {
     let mut config = ServerConfig::from_url(url, options, topology, transport)?;
     config.token_scale = TokenScale::from_url(url)?;
-    config.polling = Polling::from_url(url)?;
+    config.polling = Polling::from_url(url, topology)?;
     Ok(RedisBackend::start(config, options))
 }
 
@@ -129,16 +136,28 @@ impl RedisBackend {
         let keys = Keys::new(&options.namespace);
         let token_floor = Arc::<AtomicI64>::default();
         let (sender, events) = unbounded_channel();
-        let listener = event_listener(keys.clone(), token_floor.clone(), &config, sender);
+        let channel = keys.channel(&options.client_id);
+        let is_cluster = matches!(config.discovery, Discovery::Cluster { .. });
+        let subscriber = is_cluster.then(Subscriber::new);
+        let inbox = Inbox {
+            keys: keys.clone(),
+            channel: channel.clone(),
+            token_floor: token_floor.clone(),
+            token_scale: config.token_scale,
+            replicas: config.replicas,
+            contended: subscriber.as_ref().map(|it| it.locks.clone()),
+            events: sender,
+        };
+        let listener: Listener = Arc::new(move |event| inbox.receive(event));
         let token_scale = config.token_scale;
         let polling = config.polling.clone();
         let policy = config.policy.clone();
         let closer = Closer::new(config.close_signal.clone());
-        let router = Arc::new(Router::open(
-            config.clone(),
-            keys.channel(&options.client_id),
-            listener,
-        ));
+        let router = Arc::new(Router::open(config.clone(), channel, listener));
+        if let Some(subscriber) = subscriber {
+            let task = subscriber.run(router.clone(), keys.clone(), options.client_id.clone());
+            runtime::spawn(closer.signal().until_closed(task));
+        }
         let executor = Executor {
             router: router.clone(),
             polling: polling.clone(),
@@ -364,40 +383,4 @@ impl Backend for RedisBackend {
         }
         Ok(reply.into_iter().nth(1))
     }
-}
-
-/// Returns a listener that turns connection events into protocol events.
-fn event_listener(
-    keys: Keys,
-    token_floor: Arc<AtomicI64>,
-    config: &ServerConfig,
-    events: UnboundedSender<Event>,
-) -> Listener {
-    let (replicas, token_scale) = (config.replicas, config.token_scale);
-    Arc::new(move |event| {
-        let mut event = match event {
-            ConnectionEvent::Connected => Event::Reconnected,
-            ConnectionEvent::Disconnected => {
-                // The next server may not know the tokens that were issued from the current floor.
-                token_floor.fetch_add(TOKENS_PER_GRANT, Relaxed);
-                Event::Disconnected
-            }
-            ConnectionEvent::Message(message) => {
-                match codec::decode_event(&message.payload, |key| keys.lock_name(key)) {
-                    Some(event) => event,
-                    None => return,
-                }
-            }
-        };
-        if let Event::Granted { grant, .. } = &mut event {
-            token_floor.fetch_max(grant.token + TOKENS_PER_GRANT, Relaxed);
-            grant.token = token_scale.apply(grant.token);
-            if replicas > 0 {
-                // The handoff may not be replicated yet. The engine confirms a lease this short
-                // before using it, and that request waits for the replicas.
-                grant.lease /= 3;
-            }
-        }
-        let _ = events.send(event);
-    })
 }

@@ -7,15 +7,22 @@ use std::sync::{Arc, OnceLock};
 
 use super::scripts::{self, Script};
 use crate::error::ConnectError;
-use crate::url::Url;
+use crate::url::{Topology, Url};
 
 /// Whether a client polls. It is decided once, by the URL or while connecting.
 #[derive(Clone, Default)]
-pub struct Polling(Arc<OnceLock<bool>>);
+pub struct Polling {
+    decision: Arc<OnceLock<bool>>,
+    /// Whether a client that does not poll publishes on shard channels.
+    is_cluster: bool,
+}
 
 impl Polling {
-    pub fn from_url(url: &mut Url) -> Result<Self, ConnectError> {
-        let polling = Self::default();
+    pub fn from_url(url: &mut Url, topology: Topology) -> Result<Self, ConnectError> {
+        let polling = Self {
+            decision: Arc::default(),
+            is_cluster: topology == Topology::Cluster,
+        };
         if let Some(value) = url.take_option("polling") {
             polling.decide(value.parse().map_err(|_| {
                 ConnectError::invalid("invalid URL option `polling`: expected true or false")
@@ -25,21 +32,25 @@ impl Polling {
     }
 
     pub fn decide(&self, is_enabled: bool) {
-        let _ = self.0.set(is_enabled);
+        let _ = self.decision.set(is_enabled);
     }
 
     pub fn is_decided(&self) -> bool {
-        self.0.get().is_some()
+        self.decision.get().is_some()
     }
 
     pub fn is_enabled(&self) -> bool {
-        self.0.get() == Some(&true)
+        self.decision.get() == Some(&true)
     }
 
-    /// Returns the variant of `script` for this mode.
+    /// Returns the variant of `script` for this mode and topology.
     pub fn select<'a>(&self, script: &'a Script) -> &'a Script {
-        if self.is_enabled() && std::ptr::eq(script, &scripts::LOCK) {
+        if !std::ptr::eq(script, &scripts::LOCK) {
+            script
+        } else if self.is_enabled() {
             &scripts::POLLING_LOCK
+        } else if self.is_cluster {
+            &scripts::CLUSTER_LOCK
         } else {
             script
         }

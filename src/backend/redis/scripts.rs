@@ -27,6 +27,12 @@ pub static PROBE: Script = Script::new(include_str!("../../../lua/probe.v2.lua")
 pub static POLLING_LOCK: LazyLock<Script> = LazyLock::new(|| {
     Script::new([include_str!("../../../lua/polling.v2.lua"), LOCK_SCRIPT].concat().leak())
 });
+/// Replaces [`LOCK`] on a cluster. Only its use of pub/sub differs.
+pub static CLUSTER_LOCK: LazyLock<Script> = LazyLock::new(|| {
+    let broadcast = include_str!("../../../lua/lock/includes/pubsub.v4.lua");
+    let sharded = include_str!("../../../lua/sharded_pubsub.v4.lua");
+    Script::new(LOCK_SCRIPT.replacen(broadcast, sharded, 1).leak())
+});
 
 pub static ALL: [&Script; 5] = [&LOCK, &PROBE, &INSPECT, &FENCED, &REDISSON];
 

@@ -13,7 +13,6 @@ mod acl;
 mod detect;
 mod inspect;
 mod keys;
-mod sharded;
 mod subscriptions;
 
 use std::sync::Arc;
@@ -34,6 +33,7 @@ use super::redis::error::explain_foreign_data;
 use super::redis::ping::reachable_name;
 use super::redis::router::Router;
 use super::redis::scripts::{self, Route, ScriptCall};
+use super::redis::sharded;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Cause, Closer, Event, Feature, Kind,
@@ -348,13 +348,18 @@ fn kind_mismatch(request: &Request) -> BackendError {
     ))
 }
 
+/// Returns whether the script has also sent this message on the plain channel.
+fn is_duplicate(payload: &str) -> bool {
+    matches!(payload, "00" | "01")
+}
+
 /// Returns a listener that turns connection events into protocol events.
 fn event_listener(subscriptions: Arc<Subscriptions>, events: UnboundedSender<Event>) -> Listener {
     let emit = move |event| drop(events.send(event));
     Arc::new(move |event| match event {
         ConnectionEvent::Connected => emit(Event::Reconnected),
         ConnectionEvent::Disconnected => emit(Event::Disconnected),
-        ConnectionEvent::Message(message) if sharded::is_duplicate(&message.payload) => {}
+        ConnectionEvent::Message(message) if is_duplicate(&message.payload) => {}
         ConnectionEvent::Message(message) => {
             subscriptions.wake(&message.channel);
             // The client's own channel carries only revocations, which need no lock name.

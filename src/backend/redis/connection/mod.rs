@@ -289,6 +289,13 @@ impl Connection {
         socket.sharded.lock_unpoisoned().clone()
     }
 
+    pub fn close_sharded(&self) {
+        let state = self.state.borrow().clone();
+        if let Ok(socket) = state {
+            socket.sharded.lock_unpoisoned().take();
+        }
+    }
+
     /// Returns the current socket, and waits briefly for one during a reconnect.
     async fn wait_until_connected(&self) -> State {
         self.close_signal.ensure_open()?;

@@ -127,7 +127,10 @@ impl Driver {
                 let mut pipeline = ::redis::pipe();
                 pipeline.cmd("SUNSUBSCRIBE").arg(channels());
                 pipeline.cmd("HELLO").arg(3);
-                Box::pin(connection.send_packed_commands(&pipeline, 0, 1)).await?;
+                let replies = Box::pin(connection.send_packed_commands(&pipeline, 0, 1)).await;
+                // After a refusal, only closing the socket ends the subscription.
+                let outcome = replies.and_then(|it| Value::Array(it).extract_error());
+                outcome.inspect_err(|_| self.close())?;
             }
             _ => {
                 let mut packed = Cmd::with_capacity(command.len(), command.concat().len());

@@ -1,7 +1,7 @@
-//! Subscriptions to shard channels, on which Java announces its releases in a Redis 7 cluster.
+//! Subscriptions to the shard channels of a Redis 7 cluster, for both key formats.
 //!
-//! They only speed a waiter up. One that fails or is lost is repeated at the waiter's next recheck,
-//! which also makes up for the messages that it has missed.
+//! They only save time or traffic. The caller repeats one that fails or is lost, and a waiter's next
+//! recheck makes up for the messages that it has missed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use crate::backend::redis::connection::Connection;
+use super::connection::Connection;
 use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime;
 
@@ -53,9 +53,4 @@ pub fn unsubscribe(node: &Connection, channel: &str) {
         let channel = channel.to_owned();
         runtime::send_now(async move { connection.send(&["SUNSUBSCRIBE", &channel]).await });
     }
-}
-
-/// Returns whether the script has also sent this message on the plain channel.
-pub fn is_duplicate(payload: &str) -> bool {
-    matches!(payload, "00" | "01")
 }
