@@ -1,5 +1,9 @@
 //! A Redis Cluster of three shards with one replica each. With `replicas=1`, no failover loses a hold.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
+
 use super::{Deployment, disconnect_clients, pause, stop_replication};
 use crate::schedule::Target;
 use crate::support::cluster::Cluster;
@@ -13,6 +17,9 @@ pub struct RedisCluster {
     /// The nodes of the shard that stores the directed lock.
     primary: usize,
     replica: usize,
+    slot: usize,
+    /// The primary of another shard.
+    neighbor: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +28,9 @@ pub enum Fault {
     CrashPrimary,
     /// The replica takes over from a primary that keeps running.
     DeposePrimary,
+    /// The directed lock's slot moves to another shard key by key, and slowly. It then moves back,
+    /// atomically if the server can do that.
+    MigrateSlot,
     PauseNode,
     DisconnectClients,
 }
@@ -31,6 +41,7 @@ impl Deployment for RedisCluster {
     const FAULTS: &[Fault] = &[
         Fault::CrashPrimary,
         Fault::DeposePrimary,
+        Fault::MigrateSlot,
         Fault::PauseNode,
         Fault::DisconnectClients,
     ];
@@ -40,12 +51,14 @@ impl Deployment for RedisCluster {
         for shard in 0..SHARDS {
             cluster.replicate(shard, SHARDS + shard).await;
         }
-        let slot = cluster.ok(0, &format!("CLUSTER KEYSLOT {DIRECTED_LOCK}")).int();
-        let primary = slot as usize * SHARDS / 16384;
+        let slot = cluster.slot_of(DIRECTED_LOCK);
+        let primary = slot * SHARDS / 16384;
         Self {
             cluster,
             primary,
             replica: SHARDS + primary,
+            slot,
+            neighbor: (primary + 1) % SHARDS,
         }
     }
 
@@ -67,6 +80,7 @@ impl Deployment for RedisCluster {
                 self.cluster.nodes[self.replica].restart();
             }
             Fault::DeposePrimary => self.promote_replica(),
+            Fault::MigrateSlot => self.migrate_slot(target.duration / 2).await,
             Fault::PauseNode => pause(&self.cluster.nodes[target.member], target.duration).await,
             Fault::DisconnectClients => self.cluster.nodes.iter().for_each(disconnect_clients),
         }
@@ -81,6 +95,18 @@ impl Deployment for RedisCluster {
 }
 
 impl RedisCluster {
+    async fn migrate_slot(&self, step: Duration) {
+        let (cluster, slot) = (&self.cluster, self.slot);
+        // A node that has missed a change of owner could win the slot back, without its keys.
+        cluster.wait_for_owner(slot, self.primary).await;
+        cluster.open_slot(slot, self.primary, self.neighbor);
+        sleep(step).await;
+        cluster.move_slot(slot, self.primary, self.neighbor);
+        cluster.wait_for_owner(slot, self.neighbor).await;
+        sleep(step).await;
+        cluster.move_slot_at_once(slot, self.neighbor, self.primary).await;
+    }
+
     fn promote_replica(&mut self) {
         self.cluster.ok(self.replica, "CLUSTER FAILOVER TAKEOVER");
         std::mem::swap(&mut self.primary, &mut self.replica);
