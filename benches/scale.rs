@@ -1,8 +1,8 @@
-//! Resource usage with many locks, waiters and clients. A full run takes about two minutes.
+//! Resource usage with many locks, waiters and clients. A full run takes about five minutes.
 //!
 //! ```sh
 //! cargo bench --bench scale                  # all rows, on temporary servers
-//! cargo bench --bench scale -- renewals      # one of: renewals waiters clients restart names
+//! cargo bench --bench scale -- renewals      # one of: renewals waiters clients restart cluster names
 //! ```
 
 use std::time::{Duration, Instant};
@@ -12,6 +12,8 @@ use lockwright::{Client, Lock};
 use support::server::Server;
 use tokio::time::sleep;
 
+#[path = "scale/cluster.rs"]
+mod cluster;
 #[path = "../tests/support/mod.rs"]
 mod support;
 
@@ -31,6 +33,9 @@ async fn main() -> Result {
     }
     if "restart".contains(&filter) {
         restart().await?;
+    }
+    if "cluster".contains(&filter) {
+        cluster::run().await?;
     }
     if "names".contains(&filter) {
         names().await?;
