@@ -7,7 +7,7 @@ use futures_util::future::AbortHandle;
 
 use super::flight::{FlightLeader, Flights, Loaded};
 use super::metrics::{Metrics, Removal};
-use super::store::{Entry, Store};
+use super::store::{Displaced, Entry, Store};
 use crate::engine::{EndedEntries, LockEntry, LockTable, Session, Standing, Volumes};
 use crate::locks::guard::Guard;
 use crate::locks::lock::Lock;
@@ -137,7 +137,7 @@ impl<T> Core<T> {
                 displaced = self.store.insert(entry);
             }
         });
-        if displaced.is_some() {
+        if let Some(Displaced::Evicted(_)) = displaced {
             self.metrics.removed(Removal::Evicted);
         }
         // If the hold ended before the entry was stored, a sweep may already have consumed that
@@ -159,7 +159,7 @@ impl<T> Core<T> {
 
     pub fn clear(&self) {
         self.flights.close_all();
-        for _entry in self.store.remove_all() {
+        for _entry in self.store.remove_where(|_| true) {
             self.metrics.removed(Removal::Manual);
         }
     }

@@ -9,7 +9,8 @@
 //! | [`lookup`] | `get` and `get_with` |
 //! | [`miss`] | Leads or follows the load of a missing value |
 //! | [`core`](self::core) | Serves hits, and adds and removes entries |
-//! | [`store`] | The entries, and their eviction |
+//! | [`store`] | The entries |
+//! | [`eviction`] | Chooses the entry that makes room |
 //! | [`flight`] | Lets concurrent callers share a load |
 //! | [`follow`] | Waits for another caller's load, and takes over if that is stuck |
 //! | [`patience`] | Bounds every wait of a lookup |
@@ -19,6 +20,7 @@
 
 mod core;
 mod error;
+mod eviction;
 mod flight;
 mod follow;
 mod job;

@@ -1,17 +1,16 @@
 //! A bounded set of entries. A lookup takes one shard's read lock, and no lock that all keys share.
 //!
-//! Eviction is CLOCK (second chance), which approximates LRU without reordering on a hit. Methods
-//! return the entries that they remove: dropping one sends a release and runs the value's
+//! Methods return the entries that they remove: dropping one sends a release and runs the value's
 //! destructor, which must happen outside every lock.
 
 use std::borrow::Borrow;
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::hash::{Hash, Hasher};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 
 use tokio::time::Instant;
 
+use super::eviction::{Queues, Usage};
 use crate::engine::CachedRead;
 use crate::sync::MutexExt;
 
@@ -24,14 +23,14 @@ pub struct Entry<T> {
     pub loaded_at: Instant,
     /// Where the key starts in the lock's name.
     key_start: u32,
-    was_hit: AtomicBool,
+    usage: Usage,
 }
 
 pub struct Store<T> {
     /// Their number is a power of two.
     shards: Box<[Shard<T>]>,
     /// Held for every change, and locked before a shard.
-    order: Mutex<Order<T>>,
+    queues: Mutex<Queues<Entry<T>>>,
     capacity: usize,
 }
 
@@ -39,10 +38,10 @@ pub struct Store<T> {
 #[repr(align(64))]
 struct Shard<T>(RwLock<HashSet<ByKey<T>>>);
 
-struct Order<T> {
-    /// The next candidate for eviction is at the front. Removed entries are skipped.
-    queue: VecDeque<Weak<Entry<T>>>,
-    len: usize,
+/// The entry whose place a new one has taken.
+pub enum Displaced<T> {
+    Replaced(#[expect(dead_code, reason = "only dropped")] Arc<Entry<T>>),
+    Evicted(#[expect(dead_code, reason = "only dropped")] Arc<Entry<T>>),
 }
 
 struct ByKey<T>(Arc<Entry<T>>);
@@ -50,19 +49,17 @@ struct ByKey<T>(Arc<Entry<T>>);
 impl<T> Entry<T> {
     pub fn new(value: Arc<T>, read: CachedRead, key_start: usize, loaded_at: Instant) -> Self {
         Self {
+            usage: Usage::new(hash(&read.ticket.request.lock[key_start..])),
             value,
             read,
             loaded_at,
             key_start: key_start as u32,
-            was_hit: AtomicBool::new(false),
         }
     }
 
-    /// Returns the value, and spares the entry from the next eviction that reaches it.
+    /// Returns the value, and postpones the entry's eviction.
     pub fn hit(&self) -> Arc<T> {
-        if !self.was_hit.load(Relaxed) {
-            self.was_hit.store(true, Relaxed);
-        }
+        self.usage.record_hit();
         self.value.clone()
     }
 
@@ -71,15 +68,18 @@ impl<T> Entry<T> {
     }
 }
 
+impl<T> AsRef<Usage> for Entry<T> {
+    fn as_ref(&self) -> &Usage {
+        &self.usage
+    }
+}
+
 impl<T> Store<T> {
     pub fn new(capacity: usize) -> Self {
         let shard_count = capacity.min(MAX_SHARDS).next_power_of_two();
         Self {
             shards: (0..shard_count).map(|_| Shard(RwLock::default())).collect(),
-            order: Mutex::new(Order {
-                queue: VecDeque::new(),
-                len: 0,
-            }),
+            queues: Mutex::new(Queues::new(capacity)),
             capacity,
         }
     }
@@ -89,7 +89,7 @@ impl<T> Store<T> {
     }
 
     pub fn len(&self) -> usize {
-        self.order.lock_unpoisoned().len
+        self.queues.lock_unpoisoned().len()
     }
 
     pub fn find<R>(&self, key: &str, query: impl FnOnce(&Entry<T>) -> Option<R>) -> Option<R> {
@@ -97,21 +97,15 @@ impl<T> Store<T> {
         query(&entries.unwrap_or_else(PoisonError::into_inner).get(key)?.0)
     }
 
-    /// Returns the entry that had to make room, if any.
-    pub fn insert(&self, entry: Entry<T>) -> Option<Arc<Entry<T>>> {
-        let mut order = self.order.lock_unpoisoned();
-        let mut displaced = self.take(&mut order, entry.key(), |_| true);
-        if order.len >= self.capacity {
-            displaced = self.evict(&mut order);
+    pub fn insert(&self, entry: Entry<T>) -> Option<Displaced<T>> {
+        let (entry, mut queues) = (Arc::new(entry), self.queues.lock_unpoisoned());
+        let replaced = self.take(&mut queues, entry.key(), |_| true);
+        let evicted = queues.insert(&entry);
+        if let Some(evicted) = &evicted {
+            self.shard(evicted.key()).write().remove(evicted.key());
         }
-        if order.queue.len() > 2 * order.len + MAX_SHARDS {
-            order.queue.retain(|entry| entry.strong_count() > 0);
-        }
-        let entry = Arc::new(entry);
-        order.queue.push_back(Arc::downgrade(&entry));
-        order.len += 1;
         self.shard(entry.key()).write().insert(ByKey(entry));
-        displaced
+        replaced.map(Displaced::Replaced).or(evicted.map(Displaced::Evicted))
     }
 
     pub fn remove_if(
@@ -119,42 +113,23 @@ impl<T> Store<T> {
         key: &str,
         condition: impl FnOnce(&Entry<T>) -> bool,
     ) -> Option<Arc<Entry<T>>> {
-        self.take(&mut self.order.lock_unpoisoned(), key, condition)
+        self.take(&mut self.queues.lock_unpoisoned(), key, condition)
     }
 
-    pub fn remove_all(&self) -> Vec<Arc<Entry<T>>> {
-        let mut order = self.order.lock_unpoisoned();
-        let mut removed = Vec::with_capacity(order.len);
+    pub fn remove_where(&self, condition: impl Fn(&Entry<T>) -> bool) -> Vec<Arc<Entry<T>>> {
+        let (mut queues, mut removed) = (self.queues.lock_unpoisoned(), Vec::new());
         for shard in &self.shards {
-            removed.extend(shard.write().drain().map(|entry| entry.0));
+            removed.extend(shard.write().extract_if(|it| condition(&it.0)).map(|it| it.0));
         }
-        order.queue.clear();
-        order.len = 0;
+        // The sets' order is random, and would make the order of the releases so too.
+        removed.sort_unstable_by_key(|entry| entry.read.ticket.sequence);
+        removed.iter().for_each(|entry| queues.remove(entry));
         removed
-    }
-
-    fn evict(&self, order: &mut Order<T>) -> Option<Arc<Entry<T>>> {
-        // Concurrent hits could otherwise keep every entry forever.
-        let mut second_chances = order.len;
-        loop {
-            let next = order.queue.pop_front()?;
-            let Some(entry) = next.upgrade() else {
-                continue;
-            };
-            if second_chances > 0 && entry.was_hit.swap(false, Relaxed) {
-                second_chances -= 1;
-                order.queue.push_back(next);
-            } else if let Some(evicted) =
-                self.take(order, entry.key(), |current| std::ptr::eq(current, &*entry))
-            {
-                return Some(evicted);
-            }
-        }
     }
 
     fn take(
         &self,
-        order: &mut Order<T>,
+        queues: &mut Queues<Entry<T>>,
         key: &str,
         condition: impl FnOnce(&Entry<T>) -> bool,
     ) -> Option<Arc<Entry<T>>> {
@@ -162,17 +137,21 @@ impl<T> Store<T> {
         if !condition(&entries.get(key)?.0) {
             return None;
         }
-        order.len -= 1;
-        entries.take(key).map(|entry| entry.0)
+        entries.take(key).map(|entry| entry.0).inspect(|entry| queues.remove(entry))
     }
 
-    /// Uses FNV-1a. Colliding keys only share a lock: the set within a shard has a keyed hash.
+    /// Colliding keys only share a lock: the set within a shard has a keyed hash.
     fn shard(&self, key: &str) -> &Shard<T> {
-        let hash = key.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
-            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-        });
-        &self.shards[(hash ^ (hash >> 16)) as usize & (self.shards.len() - 1)]
+        let hash = hash(key);
+        &self.shards[(hash ^ (hash >> 32)) as usize & (self.shards.len() - 1)]
     }
+}
+
+/// FNV-1a.
+fn hash(key: &str) -> u64 {
+    key.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 impl<T> Shard<T> {
