@@ -18,10 +18,12 @@ pub(super) struct Members {
 impl Lock {
     /// Combines locks of any kind into one that acquires all of them or none.
     ///
-    /// Like [`lock_all`](crate::Client::lock_all), it acquires them in the order of their names,
-    /// so callers that list them in different orders do not deadlock. After waiting about a second
-    /// for one, it releases the others. If they are not free when its turn comes, it starts over at
-    /// the back of every queue, so even fair locks give it no FIFO order. For that, nest the calls.
+    /// Like [`lock_all`](crate::Client::lock_all), it acquires them in a fixed order, so callers that
+    /// list them differently do not deadlock: locks by name, and then semaphores, smallest first.
+    /// After waiting about a second for one, it releases the others, and it releases permits at once.
+    /// If they are not free when its turn comes, it starts over at the back of every queue, and then
+    /// keeps what it has for longer. So it does not starve, but even fair locks give it no FIFO
+    /// order. For that, nest the calls.
     ///
     /// Each lock keeps its weight, lease and label, and a modifier on the result applies
     /// to all. The shortest [`timeout`](Lock::timeout) and [`max_hold`](Lock::max_hold) apply to

@@ -12,7 +12,7 @@ use crate::engine::session::release::release;
 use crate::engine::session::renewal::{EarlyRenewal, renew};
 use crate::engine::session::shutdown::exit::on_runtime_gone;
 use crate::engine::session::ticket::Ticket;
-use crate::protocol::timing::WATCHDOG_INTERVAL;
+use crate::protocol::timing::{EARLY_RENEWAL_DELAY, WATCHDOG_INTERVAL};
 
 /// How often per lease, at least, a pass includes the holds that have a parent.
 const DEPENDENT_PASSES_PER_LEASE: u32 = 6;
@@ -31,15 +31,25 @@ async fn renew_short_leases(
     session: Weak<Session>,
     mut early_renewals: UnboundedReceiver<EarlyRenewal>,
 ) {
-    while let Some(EarlyRenewal { ticket, due }) = early_renewals.recv().await {
+    let mut next = early_renewals.recv().await;
+    while let Some(EarlyRenewal { ticket, due }) = next.take() {
         if ticket.strong_count() > 0 {
             sleep_until(due).await;
+            // Locks that were handed off together are renewed together.
+            let (horizon, mut tickets) = (Instant::now() + EARLY_RENEWAL_DELAY / 4, vec![ticket]);
+            next = early_renewals.try_recv().ok();
+            while let Some(renewal) = next.take_if(|renewal| renewal.due <= horizon) {
+                tickets.push(renewal.ticket);
+                next = early_renewals.try_recv().ok();
+            }
+            let held: Vec<_> =
+                tickets.iter().filter_map(Weak::upgrade).filter(|it| it.is_held()).collect();
+            if let Some(session) = session.upgrade().filter(|_| !held.is_empty()) {
+                session.tasks.spawn(renew(session.clone(), held));
+            }
         }
-        if let Some(ticket) = ticket.upgrade()
-            && ticket.is_held()
-            && let Some(session) = session.upgrade()
-        {
-            session.tasks.spawn(renew(session.clone(), vec![ticket]));
+        if next.is_none() {
+            next = early_renewals.recv().await;
         }
     }
 }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MAX_CONCURRENT_REQUESTS;
@@ -14,9 +16,10 @@ use crate::engine::acquire::table::LockEntry;
 use crate::engine::acquire::{Acquire, AcquireResult, LockOptions};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::local::claim::Claim;
+use crate::engine::reentry::part::GuardPart;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::error::LockError;
-use crate::protocol::ALL_PERMITS;
+use crate::protocol::{ALL_PERMITS, Kind};
 
 /// The most names in one atomic request, which blocks the server while it runs.
 const MAX_ATOMIC_NAMES: usize = 8192;
@@ -27,11 +30,19 @@ const SEQUENTIAL_NAMES: usize = 8;
 /// How long `acquire_all` first waits for one name while it holds others.
 const INITIAL_BACKOFF_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The same for write locks, which keep the lookups of every cache waiting.
+const WRITE_BACKOFF_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// How many write locks are queued for at once, and how long each may take after the previous one.
+const MAX_CONCURRENT_WRITES: usize = 256;
+const CACHE_RELEASE_TIME: Duration = Duration::from_millis(200);
+
 /// One name, and how to acquire it.
 #[derive(Clone, Copy)]
 struct Member<'a> {
     entry: &'a Arc<LockEntry>,
     acquire: &'a Acquire<'a>,
+    kind: Kind,
 }
 
 impl Member<'_> {
@@ -39,9 +50,32 @@ impl Member<'_> {
         self.acquire.lease(self.entry)
     }
 
+    /// Semaphores come last, and the smallest first: a tenant's limit precedes a shared pool.
+    fn rank(&self) -> u32 {
+        match self.kind {
+            Kind::Semaphore { limit } => limit,
+            _ => 0,
+        }
+    }
+
+    /// The part expires if the caller is no longer polled.
+    async fn provisionally(self, deadline: Instant) -> Option<GuardPart> {
+        let part = self.run(deadline).await.ok()??;
+        part.make_provisional(self.lease());
+        Some(part)
+    }
+
     async fn run(self, deadline: Instant) -> AcquireResult {
         self.acquire.run(self.entry, deadline).await
     }
+}
+
+/// How long a pass waits for one name while it holds others.
+#[derive(Clone, Copy)]
+struct Backoff {
+    timeout: Duration,
+    /// Otherwise it does not wait at all while it has permits, which others could be using.
+    keeps_permits: bool,
 }
 
 /// The outcome of one pass over the names.
@@ -57,7 +91,7 @@ enum Pass {
 /// The common order keeps multi-locks from deadlocking with each other, but not with a caller that
 /// holds a later name and requests an earlier one. So a pass that waits too long for one name backs
 /// off and releases the others. The next pass allows twice as long as that wait took in the end,
-/// which prevents starvation.
+/// which prevents starvation. Only such a later pass waits while it holds permits of a semaphore.
 ///
 /// If this fails, the names that it had acquired are free again, unless the backend is unresponsive.
 pub async fn acquire_all(
@@ -67,11 +101,16 @@ pub async fn acquire_all(
 ) -> Result<Option<Complete>, LockError> {
     let acquires: Vec<_> =
         options.iter().map(|options| Acquire::new(options).for_multi_lock()).collect();
-    let members: Vec<_> = entries
+    let mut members: Vec<_> = entries
         .iter()
-        .zip(acquires.iter().cycle())
-        .map(|(entry, acquire)| Member { entry, acquire })
+        .zip(acquires.iter().zip(options).cycle())
+        .map(|(entry, (acquire, options))| Member {
+            entry,
+            acquire,
+            kind: options.kind,
+        })
         .collect();
+    members.sort_by_key(Member::rank);
     // A single attempt has no time limit: it must reach every name.
     let cutoff = (Instant::now() < deadline).then_some(deadline);
     let shortest_lease = members.iter().map(Member::lease).min();
@@ -92,10 +131,17 @@ async fn run_passes(
     members: &[Member<'_>],
     cutoff: Option<Instant>,
 ) -> Result<Option<Complete>, LockError> {
-    // Jitter keeps two deadlocked multi-locks from backing off in step.
-    let mut backoff_timeout = INITIAL_BACKOFF_TIMEOUT.mul_f64(1.0 + fastrand::f64() / 4.0);
+    let timeout = match members.iter().any(|member| member.kind == Kind::Write) {
+        true => WRITE_BACKOFF_TIMEOUT,
+        false => INITIAL_BACKOFF_TIMEOUT,
+    };
+    let mut backoff = Backoff {
+        // Jitter keeps two deadlocked multi-locks from backing off in step.
+        timeout: timeout.mul_f64(1.0 + fastrand::f64() / 4.0),
+        keeps_permits: false,
+    };
     loop {
-        match acquire_in_order(partial, members, cutoff, backoff_timeout).await? {
+        match acquire_in_order(partial, members, cutoff, backoff).await? {
             Pass::Complete => {
                 let views: Vec<_> = partial.parts.iter().map(|it| it.view().clone()).collect();
                 let views: Vec<_> = views.iter().collect();
@@ -108,7 +154,10 @@ async fn run_passes(
                 sleep(RETRY_DELAY).await;
             }
             Pass::BackedOff { waited } => {
-                backoff_timeout = waited * 2;
+                backoff = Backoff {
+                    timeout: backoff.timeout.max(waited * 2),
+                    keeps_permits: true,
+                };
                 partial.clear();
             }
             Pass::TimedOut => return Ok(None),
@@ -131,7 +180,7 @@ async fn try_atomically(partial: &mut Partial, members: &[Member<'_>]) -> Result
     if OwnedTicket::try_acquire_all(&mut holds).await?.is_none() {
         return Ok(());
     }
-    for (Member { entry, acquire }, hold) in members.iter().zip(holds) {
+    for (Member { entry, acquire, .. }, hold) in members.iter().zip(holds) {
         let claim = Claim::dedicated(hold);
         entry.on_acquired(&claim);
         partial.push(acquire.part_for(entry, claim));
@@ -144,59 +193,100 @@ async fn acquire_in_order(
     partial: &mut Partial,
     members: &[Member<'_>],
     cutoff: Option<Instant>,
-    backoff_timeout: Duration,
+    backoff: Backoff,
 ) -> Result<Pass, LockError> {
     let deadline = cutoff.unwrap_or_else(Instant::now);
     loop {
-        if partial.parts.len() >= SEQUENTIAL_NAMES {
-            let missing = &members[partial.parts.len()..];
-            add_free_prefix(partial, missing, cutoff).await;
+        let missing = &members[partial.parts.len()..];
+        let is_bulk_write =
+            !partial.parts.is_empty() && missing.len() > SEQUENTIAL_NAMES && are_writes(missing);
+        if is_bulk_write || partial.parts.len() >= SEQUENTIAL_NAMES {
+            add_available(partial, missing, cutoff).await;
             if partial.parts.len() < members.len() && has_passed(cutoff) {
                 return Ok(Pass::TimedOut);
             }
         }
         let Some(member) = members.get(partial.parts.len()) else {
-            break;
+            return Ok(Pass::Complete);
         };
         let started = Instant::now();
         let mut next = pin!(member.run(deadline));
-        let next = if partial.parts.is_empty() {
-            next.await?
-        } else if let Ok(result) = timeout(backoff_timeout, partial.hold_during(&mut next)).await {
-            result?
+        let has_permits = partial.parts.iter().any(|part| part.view().kind.is_semaphore());
+        let in_time = if partial.parts.is_empty() {
+            Some((&mut next).await?)
+        } else if has_permits && !backoff.keeps_permits && cutoff.is_some() {
+            match partial.hold_during(member.run(Instant::now())).await {
+                // A caller that can wait also tolerates a longer outage than one attempt does.
+                Ok(None) | Err(LockError::Unavailable(_)) => None,
+                result => Some(result?),
+            }
         } else {
-            // Keep the queue position: holding nothing, this wait cannot be part of a deadlock.
-            partial.clear();
-            let Some(awaited) = next.await? else {
-                return Ok(Pass::TimedOut);
-            };
-            partial.push(awaited);
-            // The other names are now out of order, so they must not be waited for.
-            let mut others = members.to_vec();
-            others.retain(|other| !Arc::ptr_eq(other.entry, member.entry));
-            add_free_prefix(partial, &others, cutoff).await;
-            return Ok(if partial.parts.len() == members.len() {
-                Pass::Complete
-            } else {
-                Pass::BackedOff {
-                    waited: started.elapsed(),
-                }
-            });
+            timeout(backoff.timeout, partial.hold_during(&mut next))
+                .await
+                .ok()
+                .transpose()?
         };
-        let Some(next) = next else {
-            return Ok(Pass::TimedOut);
-        };
-        partial.push(next);
+        match in_time {
+            Some(Some(part)) => partial.push(part),
+            Some(None) => return Ok(Pass::TimedOut),
+            None => {
+                // Keep the queue position: holding nothing, this wait cannot be part of a deadlock.
+                partial.clear();
+                let Some(awaited) = next.await? else {
+                    return Ok(Pass::TimedOut);
+                };
+                partial.push(awaited);
+                // The other names are now out of order, so they must not be waited for.
+                let mut others = members.to_vec();
+                others.retain(|other| !Arc::ptr_eq(other.entry, member.entry));
+                add_available(partial, &others, cutoff).await;
+                return Ok(match partial.parts.len() == members.len() {
+                    true => Pass::Complete,
+                    false => Pass::BackedOff {
+                        waited: started.elapsed(),
+                    },
+                });
+            }
+        }
     }
-    Ok(Pass::Complete)
 }
 
 fn has_passed(cutoff: Option<Instant>) -> bool {
     cutoff.is_some_and(|cutoff| Instant::now() >= cutoff)
 }
 
+fn are_writes(members: &[Member<'_>]) -> bool {
+    members.iter().all(|member| member.kind == Kind::Write)
+}
+
 /// Adds names until one is held or fails. The caller then waits for it, and sees any error.
-///
+async fn add_available(partial: &mut Partial, members: &[Member<'_>], cutoff: Option<Instant>) {
+    match cutoff {
+        Some(cutoff) if are_writes(members) => add_cached_prefix(partial, members, cutoff).await,
+        _ => add_free_prefix(partial, members, cutoff).await,
+    }
+}
+
+/// A cache releases a key only for a writer that waits, so this queues for many names at once. It
+/// gives up soon, because waiting out of order can be a deadlock.
+async fn add_cached_prefix(partial: &mut Partial, members: &[Member<'_>], cutoff: Instant) {
+    for window in members.chunks(MAX_CONCURRENT_WRITES) {
+        let mut waits = FuturesUnordered::new();
+        for (index, member) in window.iter().enumerate() {
+            waits.push(member.provisionally(cutoff).map(move |part| (index, part)));
+        }
+        let mut parts: Vec<_> = window.iter().map(|_| None).collect();
+        while let Ok(Some((index, part))) =
+            partial.hold_during(timeout(CACHE_RELEASE_TIME, waits.next())).await
+        {
+            parts[index] = part;
+        }
+        if !partial.push_prefix(parts) {
+            return;
+        }
+    }
+}
+
 /// The number of concurrent attempts doubles, so at most half of them are wasted.
 async fn add_free_prefix(
     partial: &mut Partial,
@@ -206,17 +296,10 @@ async fn add_free_prefix(
     let mut width = 1;
     while !members.is_empty() && !has_passed(cutoff) {
         let (window, rest) = members.split_at(width.min(members.len()));
-        let attempts = join_all(window.iter().map(async |member| {
-            let part = member.run(Instant::now()).await.ok()??;
-            part.make_provisional(member.lease());
-            Some(part)
-        }));
-        let mut attempts = partial.hold_during(attempts).await.into_iter();
-        while let Some(attempt) = attempts.next() {
-            let Some(part) = attempt else {
-                return partial.discard(attempts.flatten().collect());
-            };
-            partial.push(part);
+        let attempts = join_all(window.iter().map(|member| member.provisionally(Instant::now())));
+        let attempts = partial.hold_during(attempts).await;
+        if !partial.push_prefix(attempts) {
+            return;
         }
         members = rest;
         width = (width * 2).min(MAX_CONCURRENT_REQUESTS);

@@ -45,6 +45,19 @@ impl Partial {
         self.parts.push(part);
     }
 
+    /// Adds the parts before the first gap, and releases the rest. Returns whether there was no gap.
+    pub fn push_prefix(&mut self, parts: Vec<Option<GuardPart>>) -> bool {
+        let mut parts = parts.into_iter();
+        while let Some(part) = parts.next() {
+            let Some(part) = part else {
+                self.discard(parts.flatten().collect());
+                return false;
+            };
+            self.push(part);
+        }
+        true
+    }
+
     /// Keeps the parts from expiring for as long as `future` is polled.
     pub async fn hold_during<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
@@ -61,7 +74,7 @@ impl Partial {
     }
 
     /// Starts to release `parts`. The caller never had them, so their loss is of no consequence.
-    pub fn discard(&mut self, parts: Vec<GuardPart>) {
+    fn discard(&mut self, parts: Vec<GuardPart>) {
         self.releases.retain(|release| !release.is_ready());
         let release = self.session.tasks.start(Release::Parts(parts).wait());
         self.releases.extend(release);
