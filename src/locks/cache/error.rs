@@ -7,12 +7,25 @@ use std::sync::Arc;
 use crate::error::LockError;
 
 /// An error returned by [`Cache::get_with`](crate::Cache::get_with). `E` is the load's error.
+///
+/// A load's error is displayed in its alternate form (`{:#}`), so an `anyhow::Error` shows its causes.
+/// `E` need not implement [`Error`], so `source` cannot return them: match on [`Load`](Self::Load) to
+/// walk the chain. A lock error that has a message names the lock, `<cache>:<key>`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LoadError<E> {
     /// The load failed. All callers that shared it receive the same error.
     Load(Arc<E>),
     /// The read lock could not be acquired or kept.
     Lock(LockError),
+}
+
+impl<E> LoadError<E> {
+    /// Returns whether the read lock failed, and repeating the lookup may succeed. Whether a load's
+    /// own error is temporary is for the caller to decide.
+    pub fn is_retryable(&self) -> bool {
+        // Unlike other work under a lost lock, a load has changed nothing.
+        matches!(self, Self::Lock(error) if error.is_retryable() || *error == LockError::Lost)
+    }
 }
 
 impl<E> From<LockError> for LoadError<E> {
@@ -33,7 +46,7 @@ impl<E> Clone for LoadError<E> {
 impl<E: fmt::Display> fmt::Display for LoadError<E> {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
-            Self::Load(error) => error.fmt(f),
+            Self::Load(error) => write!(f, "{error:#}"),
             Self::Lock(error) => error.fmt(f),
         }
     }
