@@ -341,6 +341,40 @@ pub fn load_gave_way(lock: &str, waited: Duration) {
     );
 }
 
+pub fn writer_stepped_aside(lock: &str, holder: &str, limit: Duration) {
+    warn!(
+        lock,
+        holder,
+        ?limit,
+        "a cache has not released its read lock, because its load is slow or its process is down; \
+         the write waits for it outside the queue"
+    );
+}
+
+pub fn cache_revoked(lock: &str, holder: &str) {
+    tracing::info!(
+        lock,
+        holder,
+        "revoking the read locks of a cache whose lease has ended"
+    );
+}
+
+pub fn cache_cannot_be_cleared(lock: &str) {
+    warn!(
+        lock,
+        "the ACL denies this lock, so clear_everywhere does not reach this cache \
+         (allow the name, and restart the process)"
+    );
+}
+
+pub fn invalidation_not_repeated(lock: &str) {
+    warn!(
+        lock,
+        "could not repeat a write's invalidation after a failover, so caches may be stale \
+         (write the key again, or clear the cache everywhere)"
+    );
+}
+
 pub fn lookup_gave_way(lock: &str, held: &str) {
     warn!(
         target: "lockwright::local",

@@ -73,8 +73,8 @@ impl Session {
     /// Creates a session and spawns its background tasks on the current runtime. The tasks end when
     /// the session is closed or dropped.
     pub fn start(handle: BackendHandle, config: SessionConfig) -> Arc<Self> {
-        let revoker = Box::new(Arc::<cache::revoker::Revoker>::default());
-        let (session, inboxes) = Self::new(handle.backend, config, revoker);
+        let observer = Box::<cache::writer::Writers>::default();
+        let (session, inboxes) = Self::new(handle.backend, config, observer);
         session::release::spawn(&session, inboxes.unawaited_releases);
         session::events::spawn(&session, handle.events);
         lease::watchdog::spawn(&session, inboxes.early_renewals);

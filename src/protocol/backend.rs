@@ -100,6 +100,16 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the backend can send [`Event::PrimaryChanged`].
+    fn can_change_primary(&self) -> bool {
+        false
+    }
+
+    /// Returns whether locks can be on different servers, now or after a resharding.
+    fn is_sharded(&self) -> bool {
+        false
+    }
+
     /// Returns whether one server stores both locks, as far as the client knows.
     fn is_same_shard(&self, _name: &str, _other: &str) -> bool {
         true

@@ -19,6 +19,7 @@ mod client_id;
 mod close;
 pub mod codec;
 mod error;
+pub mod generation;
 mod inspect;
 mod pending;
 mod reply;

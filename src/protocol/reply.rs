@@ -63,4 +63,6 @@ pub enum Event {
     Disconnected,
     /// Events are delivered again, possibly by a different server.
     Reconnected,
+    /// The client has moved to another primary, which may lack the former one's latest changes.
+    PrimaryChanged,
 }

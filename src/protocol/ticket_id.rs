@@ -5,6 +5,7 @@
 //! | `.<task>` | The task that made the attempt |
 //! | `..<label>` or `...<label>` | A label, in one of the two [alphabets](TicketAlphabet) |
 //! | `.c<length>v<number>` | The hold is covered by a [volume lease](super::volume) |
+//! | `.c` | Any other hold of a cache |
 //!
 //! Every backend stores tickets, and no released client or script interprets more than their client
 //! and number. So a ticket can carry its tags without a change to any stored format.
@@ -87,6 +88,11 @@ impl<'a> TicketId<'a> {
         decode_label(self.suffix.strip_prefix('.')?)
     }
 
+    /// Returns whether the hold is a cache's, which gives it up as soon as a writer waits.
+    pub fn is_for_cache(self) -> bool {
+        !self.is_kept() && (self.suffix == "c" || self.cover().is_some())
+    }
+
     pub(super) fn cover(self) -> Option<Cover> {
         let (cache_length, volume_number) = self.suffix.strip_prefix('c')?.split_once('v')?;
         Some(Cover {
@@ -117,6 +123,8 @@ pub struct TicketTags {
     pub is_fair: bool,
     /// Replaces the task ID.
     pub label: Option<Arc<str>>,
+    /// Replaces the task ID too.
+    pub is_for_cache: bool,
 }
 
 /// The characters that a backend accepts after a ticket's colon.
@@ -135,6 +143,7 @@ impl TicketTags {
         Self {
             is_fair: ticket.is_fair(),
             label: ticket.label().map(Arc::from),
+            is_for_cache: ticket.is_for_cache(),
         }
     }
 
@@ -150,6 +159,7 @@ impl TicketTags {
         id.push_str(if self.is_fair { ":0" } else { ":" });
         id.push_str(itoa::Buffer::new().format(sequence));
         let suffix = match (self.label.as_deref(), alphabet) {
+            (None, _) if self.is_for_cache => id.write_str(".c"),
             (None, _) => task::try_id().map_or(Ok(()), |task| write!(id, ".{task}")),
             (Some(label), TicketAlphabet::Base64) => {
                 write!(id, "..{}", URL_SAFE_NO_PAD.encode(label))
@@ -212,7 +222,14 @@ mod tests {
     fn tags_are_read_as_they_were_written() {
         for alphabet in [TicketAlphabet::Base64, TicketAlphabet::Digits] {
             for (is_fair, label) in [(false, None), (true, Some("a/kept:1..c1v2".into()))] {
-                let (tags, mut ticket) = (TicketTags { is_fair, label }, String::new());
+                let (tags, mut ticket) = (
+                    TicketTags {
+                        is_fair,
+                        label,
+                        is_for_cache: false,
+                    },
+                    String::new(),
+                );
                 tags.write_ticket("a..b-1f", 17, alphabet, &mut ticket);
                 assert_eq!(TicketTags::of(&ticket), tags, "{ticket}");
                 let parsed = TicketId::parse(&ticket);

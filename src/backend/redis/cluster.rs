@@ -265,6 +265,9 @@ impl Refresher {
             Ok(ranges) => {
                 let former_ranges = std::mem::replace(&mut map.ranges, ranges);
                 map.pass_on_outages(&current, &former_ranges);
+                if former_ranges.values().any(|former| !map.nodes.contains_key(former)) {
+                    (self.listener)(ConnectionEvent::PrimaryChanged);
+                }
             }
             Err(error) => map.last_error = error,
         }

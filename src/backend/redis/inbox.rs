@@ -28,6 +28,7 @@ impl Inbox {
     pub fn receive(&self, event: ConnectionEvent) {
         let event = match event {
             ConnectionEvent::Connected => Event::Reconnected,
+            ConnectionEvent::PrimaryChanged => Event::PrimaryChanged,
             ConnectionEvent::Disconnected => {
                 // The next server may not know the tokens that were issued from the current floor.
                 self.token_floor.fetch_add(TOKENS_PER_GRANT, Relaxed);

@@ -124,6 +124,7 @@ pub struct RedisBackend {
     keys: Keys,
     /// Numbers fenced writes, so that the script can reject one that arrives out of order.
     write_sequence: AtomicU64,
+    can_change_primary: bool,
     polling: Polling,
     policy: ConnectionPolicy,
     closer: Closer,
@@ -150,6 +151,7 @@ impl RedisBackend {
         };
         let listener: Listener = Arc::new(move |event| inbox.receive(event));
         let token_scale = config.token_scale;
+        let can_change_primary = !matches!(config.discovery, Discovery::Direct);
         let polling = config.polling.clone();
         let policy = config.policy.clone();
         let closer = Closer::new(config.close_signal.clone());
@@ -171,6 +173,7 @@ impl RedisBackend {
             router,
             batcher: Batcher::start(executor, closer.signal()),
             closer,
+            can_change_primary,
             polling,
             policy,
             keys,
@@ -244,6 +247,14 @@ impl Backend for RedisBackend {
 
     fn prefers_relaxed_rechecks(&self) -> bool {
         !self.router.allows_multi_key_calls() && !self.polling.is_enabled()
+    }
+
+    fn can_change_primary(&self) -> bool {
+        self.can_change_primary
+    }
+
+    fn is_sharded(&self) -> bool {
+        matches!(*self.router, Router::Cluster(_))
     }
 
     fn is_same_shard(&self, name: &str, other: &str) -> bool {

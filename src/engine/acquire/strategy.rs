@@ -63,7 +63,7 @@ impl LockOptions {
             on_wait: None,
             tags: TicketTags {
                 is_fair: kind == Kind::Fair,
-                label: None,
+                ..TicketTags::default()
             },
         }
     }

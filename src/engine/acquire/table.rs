@@ -244,6 +244,9 @@ impl LockEntry {
     pub fn on_acquired(self: &Arc<Self>, claim: &Claim) {
         let ticket = claim.ticket();
         *self.last_acquire.lock_unpoisoned() = Some(LastAcquire::Ticket(Arc::downgrade(ticket)));
+        if ticket.request.kind == Kind::Write {
+            self.session().waiting.observer.on_write_granted(self.session(), &self.name);
+        }
         if self.table.idle_policy == IdlePolicy::Retain && claim.hold().is_first_use() {
             match claim {
                 Claim::Turn(turn) => self.retain(ticket, turn.queue().join()),

@@ -8,9 +8,12 @@
 //! | [`ended`] | Tells a cache which values it can free |
 
 pub mod ended;
+mod failover;
+mod obstacle;
 pub mod read;
-pub mod revoker;
+mod revoker;
 pub mod volume;
+pub mod writer;
 
 use std::sync::Arc;
 

@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::engine::session::Session;
 use crate::engine::session::release::release;
 use crate::engine::session::ticket::Ticket;
-use crate::engine::session::waiting::BlockedObserver;
 use crate::protocol::volume::CoveredHold;
 use crate::protocol::{
-    Backend, BackendError, Feature, Kind, Operation, Reply, Request, Result, TicketTags,
+    Backend, BackendError, Kind, Operation, Reply, Request, Result, TicketId, TicketTags,
 };
 use crate::sync::MutexExt;
+use crate::telemetry;
 
 /// How long a write lock waits before the first check. A live cache releases sooner.
 const FIRST_CHECK: Duration = Duration::from_millis(20);
@@ -71,6 +71,7 @@ struct Blocked {
     is_head: bool,
     /// The time between checks while a covered hold remains.
     interval: Duration,
+    since: Instant,
     check_at: Instant,
 }
 
@@ -80,9 +81,14 @@ impl Blocked {
     }
 }
 
-impl BlockedObserver for Arc<Revoker> {
+impl Revoker {
     /// Schedules a check of the holders, if `reply` shows that caches may be all that is in the way.
-    fn on_not_granted(&self, session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply) {
+    pub fn on_not_granted(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        ticket: &Arc<Ticket>,
+        reply: Reply,
+    ) {
         let kind = ticket.request.kind;
         let waiters_ahead = match (kind, reply) {
             (Kind::Exclusive | Kind::Fair | Kind::Write, Reply::Queued { position: 0 })
@@ -90,13 +96,6 @@ impl BlockedObserver for Arc<Revoker> {
             (Kind::Read | Kind::Write, Reply::Queued { position }) if position > 0 => position,
             _ => return,
         };
-        let capabilities = session.capabilities();
-        let shares_locks_with_caches =
-            capabilities.supports(Feature::ContentionEvents) || session.backend.needs_polling();
-        if !shares_locks_with_caches || !capabilities.supports(Feature::PerLockLeases) {
-            return;
-        }
-
         let is_head = reply == Reply::Queued { position: 0 };
         let interval = CHECK_INTERVAL.min(ticket.request.lease / 4)
             + INTERVAL_PER_POSITION * u32::try_from(waiters_ahead).unwrap_or(u32::MAX);
@@ -117,6 +116,7 @@ impl BlockedObserver for Arc<Revoker> {
             ticket: ticket.clone(),
             is_head,
             interval,
+            since: Instant::now(),
             check_at,
         };
         state.blocked.insert(ticket.request.lock.clone(), blocked);
@@ -156,14 +156,31 @@ async fn run(session: Weak<Session>, revoker: Arc<Revoker>) {
 }
 
 impl Revoker {
+    fn on_revoking(&self, lock: &str, ticket: &str) {
+        let mut state = self.state.lock_unpoisoned();
+        let is_first = !state.is_cleaning_up();
+        state.revoked_at = Some(Instant::now());
+        drop(state);
+        if is_first {
+            telemetry::cache_revoked(lock, TicketId::parse(ticket).client.as_str());
+        }
+    }
+
     /// Returns the locks whose check is due, and whether another pass is scheduled.
     fn pass(&self) -> (Vec<Arc<str>>, bool) {
         let (now, mut due) = (Instant::now(), Vec::new());
         let mut state = self.state.lock_unpoisoned();
         let mut next_pass = now + CHECK_INTERVAL / 4;
+        // A write of many keys must not list each of them while their releases are under way.
+        let is_new = |it: &Blocked| it.ticket.is_waiting() && now - it.since < CHECK_INTERVAL / 2;
+        let is_bulk_write = !state.is_cleaning_up()
+            && state.blocked.values().filter(|it| it.is_head && is_new(it)).count() > FEW_HOLDS;
         state.blocked.retain(|lock, blocked| {
             if blocked.was_granted() {
                 return false;
+            }
+            if is_bulk_write && is_new(blocked) && !due.is_empty() {
+                blocked.check_at = blocked.check_at.max(now + RELEASE_TIME);
             }
             if blocked.check_at <= now {
                 due.push(lock.clone());
@@ -208,7 +225,7 @@ async fn revoke_uncovered(session: &Arc<Session>, revoker: &Revoker, lock: &str)
         if !has_ended(session, volume).await {
             return false;
         }
-        revoker.state.lock_unpoisoned().revoked_at = Some(Instant::now());
+        revoker.on_revoking(lock, ticket);
         session.backend.call(Operation::Revoke, &request).await.is_ok()
     });
     Ok(!join_all(revocations).await.contains(&false))

@@ -81,7 +81,7 @@ impl Volumes {
             Request::new(lock.clone(), id.into(), Kind::Read, 1, COVERED_LEASE)
         });
         ticket.set_policy(covered_policy(ended, volume.ticket.clone()));
-        let hold = OwnedTicket::new(session.clone(), ticket).attempt().await?;
+        let hold = OwnedTicket::new(session.clone(), ticket).attempt().await.ok()??;
         hold.ticket.follow_parent();
         hold.ticket.is_held().then_some(hold)
     }
@@ -136,7 +136,7 @@ async fn acquire(
         &TicketTags::default(),
     );
     ticket.set_policy(volume_policy());
-    let hold = OwnedTicket::new(session, ticket).attempt().await?;
+    let hold = OwnedTicket::new(session, ticket).attempt().await.ok()??;
     hold.ticket.move_to_background();
     Some(Arc::new(hold))
 }

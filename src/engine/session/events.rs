@@ -64,6 +64,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
             telemetry::disconnected();
             session.registry.for_each(Ticket::on_disconnected);
         }
+        Event::PrimaryChanged => session.waiting.observer.on_primary_changed(&session),
         Event::Reconnected => {
             // This may be a new primary that knows none of our tickets.
             session.registry.for_each(Ticket::mark_unconfirmed);

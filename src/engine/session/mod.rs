@@ -38,7 +38,7 @@ use self::shutdown::Shutdown;
 use self::standby::Standby;
 use self::tasks::Tasks;
 use self::ticket::Ticket;
-use self::waiting::{BlockedObserver, Waiting};
+use self::waiting::{AcquireObserver, Waiting};
 use crate::error::LockError;
 use crate::protocol::{Backend, Capabilities, Kind, PendingReply, Request, Result, TicketTags};
 use crate::telemetry::FailureLog;
@@ -76,7 +76,7 @@ impl Session {
     pub(in crate::engine) fn new(
         backend: Arc<dyn Backend>,
         config: SessionConfig,
-        observer: Box<dyn BlockedObserver>,
+        observer: Box<dyn AcquireObserver>,
     ) -> (Arc<Self>, Inboxes) {
         let (renewals, early_renewals) = Renewals::new(config.lease, backend.clock());
         let (releases, unawaited_releases) = Releases::new();

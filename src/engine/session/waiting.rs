@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::Instant;
@@ -11,9 +12,29 @@ use super::Session;
 use super::ticket::Ticket;
 use crate::protocol::Reply;
 
-/// Learns that an acquire was queued or found the lock busy, and may clear the way for it.
-pub trait BlockedObserver: Send + Sync {
+/// Helps acquires with the holds that other clients keep in the background.
+pub trait AcquireObserver: Send + Sync {
+    /// Learns that an acquire was queued or found the lock busy, and may clear the way for it.
     fn on_not_granted(&self, session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply);
+
+    /// Returns the holds on `lock` that a writer should wait for outside the queue.
+    fn find_obstacle<'a>(
+        &self,
+        session: &'a Session,
+        lock: &'a str,
+    ) -> BoxFuture<'a, Option<Obstacle>>;
+
+    fn on_write_granted(&self, session: &Session, lock: &Arc<str>);
+
+    fn on_primary_changed(&self, session: &Arc<Session>);
+}
+
+/// Holds that should have been released by now, and may belong to a client that has crashed.
+pub struct Obstacle {
+    /// At least one.
+    pub tickets: Vec<String>,
+    /// When they can be removed, unless their clients have renewed them.
+    pub until: Instant,
 }
 
 pub struct Waiting {
@@ -23,7 +44,7 @@ pub struct Waiting {
     pub owner_lookups: Gauge,
     /// Rechecks are aligned to ticks that count from here, so that the backend can batch them.
     pub epoch: Instant,
-    pub observer: Box<dyn BlockedObserver>,
+    pub observer: Box<dyn AcquireObserver>,
     woken: Notify,
 }
 
@@ -32,7 +53,7 @@ pub struct Waiting {
 pub struct Gauge(AtomicUsize);
 
 impl Waiting {
-    pub(super) fn new(observer: Box<dyn BlockedObserver>) -> Self {
+    pub(super) fn new(observer: Box<dyn AcquireObserver>) -> Self {
         Self {
             awaited_names: Gauge::default(),
             owner_lookups: Gauge::default(),

@@ -36,6 +36,8 @@ pub enum ConnectionEvent {
     Connected,
     Message(Message),
     Disconnected,
+    /// Another server has taken over from one that this client has used.
+    PrimaryChanged,
 }
 
 /// Called on the supervisor's task, so it must not block.
@@ -125,6 +127,7 @@ impl Connection {
         let supervisor = Supervisor {
             history: history.clone(),
             loading: Mutex::new(loading),
+            address: Mutex::default(),
             channel,
             listener,
             state: sender,

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
-use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
+use crate::backend::redis::config::{Address, Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Subscription};
 use crate::backend::redis::handshake::{self, HELLO, Loading};
 use crate::backend::redis::raw_connection::RawConnection;
@@ -33,6 +33,8 @@ pub(super) struct Supervisor {
     pub probe_requested: Arc<Notify>,
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
+    /// That of the latest socket.
+    pub address: Mutex<Option<Address>>,
 }
 
 impl Supervisor {
@@ -197,6 +199,11 @@ impl Supervisor {
     fn publish_socket(&self, socket: &Arc<Socket>) {
         let _ = self.state.send_replace(Ok(socket.clone()));
         (self.listener)(ConnectionEvent::Connected);
+        let address = &socket.config.address;
+        let previous = self.address.lock_unpoisoned().replace(address.clone());
+        if previous.is_some_and(|previous| previous != *address) {
+            (self.listener)(ConnectionEvent::PrimaryChanged);
+        }
         // An auxiliary connection would repeat the messages of the main one.
         if self.channel.is_some() {
             self.history.record_connection(&socket.config.address);

@@ -128,6 +128,7 @@ async fn forward_events(
             Event::Recheck { .. }
             | Event::Stalled { .. }
             | Event::Contended { .. }
+            | Event::PrimaryChanged
             | Event::Disconnected => event,
         };
         let _ = quorum_events.send(event);

@@ -2,8 +2,10 @@
 //!
 //! An [`OwnedTicket`] owns a ticket, whether it is still queued or already granted, and releases it on
 //! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`recheck`]
-//! paces it, and [`tokens`] issues fencing tokens to the tasks that use the hold.
+//! paces it, [`aside`] keeps a writer from stalling readers, and [`tokens`]
+//! issues fencing tokens to the tasks that use the hold.
 
+mod aside;
 mod duplicate;
 mod keep;
 mod recheck;
@@ -37,6 +39,8 @@ pub struct OwnedTicket {
     in_flight: Mutex<Option<wait::InFlight>>,
     /// When the latest request was answered with `Queued`.
     queued_at: Option<Instant>,
+    /// Only for a writer that has been queued.
+    detours: Option<Box<aside::Detours>>,
     /// The start of the token range, once a renewal has extended it.
     range_start: AtomicI64,
     release_on_drop: AtomicBool,
@@ -51,6 +55,7 @@ impl OwnedTicket {
             has_sent_request: false,
             in_flight: Mutex::new(None),
             queued_at: None,
+            detours: None,
             range_start: AtomicI64::new(0),
             release_on_drop: AtomicBool::new(true),
         }

@@ -56,12 +56,12 @@ impl OwnedTicket {
             && sent_at.elapsed() > request.waiter_timeout / 2
     }
 
-    /// Replaces the ticket, because all requests of one ticket must have the same terms.
-    pub(super) fn restart_with_default_timeouts(&mut self) {
+    /// Releases the ticket, and continues with a new one: all requests of a ticket have the same terms.
+    pub(super) fn restart(&mut self, waiter_timeout: Duration) {
         let tags = TicketTags::of(&self.ticket.request.ticket);
         let ticket = self.session.registry.register(&tags, |ticket| Request {
             ticket,
-            waiter_timeout: HANDOFF_LEASE,
+            waiter_timeout,
             ..self.ticket.request.clone()
         });
         *self = Self::new(self.session.clone(), ticket);

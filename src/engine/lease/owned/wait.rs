@@ -4,6 +4,7 @@ use std::mem;
 use std::pin::pin;
 use std::sync::PoisonError;
 
+use futures_util::future::OptionFuture;
 use tokio::runtime::{self, Handle};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -11,7 +12,9 @@ use super::OwnedTicket;
 use crate::engine::lease::waiters::{MIN_OUTAGE, Waiters};
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::error::LockError;
-use crate::protocol::{BackendError, Operation, PendingReply, Reply, Request, Result};
+use crate::protocol::{
+    BackendError, HANDOFF_LEASE, Operation, PendingReply, Reply, Request, Result,
+};
 
 /// Receives a waiter's queue position.
 pub type PositionCallback = dyn Fn(u64) + Send + Sync;
@@ -72,16 +75,27 @@ impl OwnedTicket {
                     wait.waiters.count_queued(&session.waiting.awaited_names)
                 });
                 // The timers are boxed to keep the future of an uncontended acquire small.
-                tokio::select! {
+                let search =
+                    OptionFuture::from(self.search_for_obstacle(last_position, wait.deadline));
+                let found = tokio::select! {
                     biased;
-                    () = self.ticket.woken() => {}
+                    () = self.ticket.woken() => None,
                     () = Box::pin(sleep_until(wait.deadline)) => return Ok(None),
-                    () = Box::pin(self.recheck_due(wait, last_position)) => {}
-                    () = &mut session_woken => {}
-                }
+                    Some(obstacle) = search => Some(obstacle),
+                    () = Box::pin(self.recheck_due(wait, last_position)) => None,
+                    () = &mut session_woken => None,
+                };
                 if let Some(token) = self.begin_use() {
                     return Ok(Some(token));
                 }
+                if found.is_some_and(|obstacle| !self.step_aside(last_position, obstacle)) {
+                    is_queued = true;
+                    continue;
+                }
+            }
+            if may_queue && self.is_aside() {
+                Box::pin(self.wait_aside(wait.deadline)).await;
+                attempted_at = Instant::now();
             }
             session.ensure_open()?;
             wait.waiters.ensure_outage_within(wait.started, outage_limit)?;
@@ -112,10 +126,11 @@ impl OwnedTicket {
 
             match reply {
                 Ok(Reply::Queued { .. }) if self.is_too_slow_for_short_timeouts(attempted_at) => {
-                    self.restart_with_default_timeouts();
+                    self.restart(HANDOFF_LEASE);
                     attempted_at = Instant::now();
                 }
                 Ok(Reply::Queued { position }) => {
+                    self.note_queued();
                     is_queued = true;
                     last_position = position;
                     if let Some(on_queued) = wait.on_queued {
@@ -154,12 +169,14 @@ impl OwnedTicket {
     }
 
     /// Sends one request that does not queue, and is not retried. The ticket must be new.
-    pub(in crate::engine) async fn attempt(mut self) -> Option<Self> {
-        self.send(Operation::TryAcquire, Instant::now()).ok()?;
-        if self.receive().await == Ok(Reply::Busy) {
+    pub(in crate::engine) async fn attempt(mut self) -> Result<Option<Self>> {
+        if self.send(Operation::TryAcquire, Instant::now()).is_err() {
+            return Ok(None);
+        }
+        if self.receive().await? == Reply::Busy {
             self.disown();
         }
-        self.begin_use().map(|_| self)
+        Ok(self.begin_use().map(|_| self))
     }
 
     /// Sends a request, unless a cancelled task left one in flight that can still be trusted.
