@@ -2,6 +2,7 @@
 
 pub use crate::duration::{EXPECTED as EXPECTED_DURATION, parse as parse_duration};
 pub use crate::locks::{Skip, Slot, SlotRecord, SlotTime};
+pub use crate::protocol::generation::PREFIX as GENERATION_PREFIX;
 pub use crate::protocol::volume::PREFIX as VOLUME_PREFIX;
 pub use crate::protocol::{Check, ClientId, Feature};
 pub use crate::url::clean as clean_url;

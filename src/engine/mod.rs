@@ -46,8 +46,9 @@ pub use acquire::table::{IdlePolicy, LockEntry, LockTable};
 pub use acquire::{Acquire, LockOptions};
 pub use cache::ended::EndedEntries;
 pub use cache::entry_policy;
+pub use cache::generation::{Generation, Generations};
 pub use cache::read::CachedRead;
-pub use cache::volume::Volumes;
+pub use cache::volume::CoveredRead;
 pub use lease::owned::OwnedTicket;
 pub use local::claim::Claim;
 #[cfg(feature = "cli")]

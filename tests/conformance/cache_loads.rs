@@ -205,15 +205,19 @@ async fn entries_outlast_their_long_lease() -> Result {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_volume_lease_drops_its_entries_without_a_warning() -> Result {
+async fn lost_volume_lease_withholds_its_entries_without_a_warning() -> Result {
     let _logs = logs::collect();
     let (cache, _, other) = setup(8).await;
     get_or(&cache, "a", 1).await;
+    get_or(&cache, "b", 1).await;
     let volumes = other.inspect("lockwright:volume:*").await?;
     other.force_release(&volumes[0]).await?;
     sleep(MILLI).await;
+    assert_eq!(cache.get_if_cached("b"), None);
+    other.rw_lock("c:a").write().await?.unlock().await?;
     assert_eq!(get_or(&cache, "a", 2).await, 2);
     assert_eq!(get_or(&cache, "a", 3).await, 2);
+    assert_eq!(get_or(&cache, "b", 2).await, 1);
     assert_ne!(
         other.inspect("lockwright:volume:*").await?[0].name,
         volumes[0].name

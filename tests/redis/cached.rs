@@ -201,10 +201,10 @@ async fn failed_shard_affects_only_its_own_keys() -> Result {
     let unaffected: Vec<_> = keys.iter().filter(|key| shard(key) != 0).collect();
 
     cluster.nodes[0].kill();
-    eventually("the shard's lease to end", || {
-        cache.entry_count() < keys.len()
-    })
-    .await;
+    let is_cached = |key: &String| cache.get_if_cached(key).is_some();
+    eventually("the disconnect", || !keys.iter().all(is_cached)).await;
+    // The shard's lease ends meanwhile.
+    sleep(4 * SECOND).await;
     for key in unaffected {
         assert_eq!(*cache.get(key, async { anyhow::Ok(2) }).await?, 1);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lockwright::cli_support::{VOLUME_PREFIX, cache_name};
+use lockwright::cli_support::{GENERATION_PREFIX, VOLUME_PREFIX, cache_name};
 use lockwright::{LockInfo, TicketInfo};
 use serde::Serialize;
 
@@ -26,7 +26,7 @@ pub struct Group<'a> {
 
 pub struct Grouped<'a> {
     pub groups: Vec<Group<'a>>,
-    /// Everything else, except for the volume leases of healthy caches.
+    /// Everything else, except for the locks that healthy caches hold for their own use.
     pub locks: Vec<&'a Report>,
 }
 
@@ -38,7 +38,7 @@ struct GroupKey<'a> {
 
 /// Returns the cache whose entry `holder` guards.
 pub fn cache_of<'a>(lock: &'a LockInfo, holder: &TicketInfo) -> Option<&'a str> {
-    cache_name(&lock.name, &holder.ticket)
+    cache_name(&lock.name, &holder.ticket).filter(|_| !lock.name.starts_with(GENERATION_PREFIX))
 }
 
 pub fn group(reports: &[Report]) -> Grouped<'_> {
@@ -51,15 +51,20 @@ pub fn group(reports: &[Report]) -> Grouped<'_> {
     members.retain(|key, locks| key.is_cache || locks.len() >= MIN_UNMARKED_GROUP);
 
     let is_grouped = |report| group_key(report).is_some_and(|key| members.contains_key(&key));
-    let is_volume = |report: &Report| report.lock.name.starts_with(VOLUME_PREFIX);
-    // A listing of nothing but volume leases shows them, so that it is not empty.
-    let hides_volumes = !reports.iter().all(is_volume);
-    let is_hidden = |report| hides_volumes && is_volume(report) && is_idle(report);
+    // A listing of nothing but internal locks shows them, so that it is not empty.
+    let hides_internal = !reports.iter().all(is_internal);
+    let is_hidden = |report| hides_internal && is_internal(report) && is_idle(report);
     let is_listed = |&report: &_| !is_grouped(report) && !is_hidden(report);
     Grouped {
         locks: reports.iter().filter(is_listed).collect(),
         groups: members.iter().map(|(key, locks)| summarize(*key, locks)).collect(),
     }
+}
+
+fn is_internal(report: &Report) -> bool {
+    [VOLUME_PREFIX, GENERATION_PREFIX]
+        .iter()
+        .any(|prefix| report.lock.name.starts_with(prefix))
 }
 
 fn is_idle(report: &Report) -> bool {
@@ -69,7 +74,7 @@ fn is_idle(report: &Report) -> bool {
 fn group_key(report: &Report) -> Option<GroupKey<'_>> {
     let lock = &report.lock;
     let is_plain_read = |it: &TicketInfo| it.is_read && it.label.is_none() && !holders::is_kept(it);
-    if !is_idle(report) || !lock.holders.iter().all(is_plain_read) {
+    if is_internal(report) || !is_idle(report) || !lock.holders.iter().all(is_plain_read) {
         return None;
     }
     let is_cache = lock.holders.iter().all(|it| cache_of(lock, it).is_some());

@@ -9,38 +9,59 @@ use tokio::sync::Notify;
 use crate::engine::session::ticket::EndObserver;
 use crate::sync::MutexExt;
 
-/// Tells a cache which of its values it can free, by the names of their locks.
+/// Tells a cache which of its values it can free.
 #[derive(Default, Debug)]
 pub struct EndedEntries {
-    names: Mutex<Vec<Arc<str>>>,
-    has_names: AtomicBool,
+    ended: Mutex<Ended>,
+    has_any: AtomicBool,
     added: Notify,
 }
+
+#[derive(Default, Debug)]
+pub struct Ended {
+    /// The names of the entries' locks.
+    pub names: Vec<Arc<str>>,
+    /// A hold on the cache as a whole has ended, which can affect any entry.
+    pub has_generation: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct GenerationObserver(pub Arc<EndedEntries>);
 
 impl EndedEntries {
     /// Takes no lock.
     pub fn is_empty(&self) -> bool {
-        !self.has_names.load(SeqCst)
+        !self.has_any.load(SeqCst)
     }
 
-    pub fn take(&self) -> Vec<Arc<str>> {
-        let mut names = self.names.lock_unpoisoned();
-        self.has_names.store(false, SeqCst);
-        mem::take(&mut names)
+    pub fn take(&self) -> Ended {
+        let mut ended = self.ended.lock_unpoisoned();
+        self.has_any.store(false, SeqCst);
+        mem::take(&mut ended)
     }
 
-    /// Completes if a name was added since the last call completed.
+    /// Completes if a hold has ended since the last call completed.
     pub async fn added(&self) {
         self.added.notified().await;
+    }
+
+    fn add(&self, change: impl FnOnce(&mut Ended)) {
+        let mut ended = self.ended.lock_unpoisoned();
+        change(&mut ended);
+        self.has_any.store(true, SeqCst);
+        drop(ended);
+        self.added.notify_one();
     }
 }
 
 impl EndObserver for EndedEntries {
     fn on_end(&self, lock: &Arc<str>) {
-        let mut names = self.names.lock_unpoisoned();
-        names.push(lock.clone());
-        self.has_names.store(true, SeqCst);
-        drop(names);
-        self.added.notify_one();
+        self.add(|ended| ended.names.push(lock.clone()));
+    }
+}
+
+impl EndObserver for GenerationObserver {
+    fn on_end(&self, _lock: &Arc<str>) {
+        self.0.add(|ended| ended.has_generation = true);
     }
 }

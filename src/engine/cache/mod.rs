@@ -4,11 +4,16 @@
 //! |---|---|
 //! | [`read`] | The hold of one cached value |
 //! | [`volume`] | The short lease that covers a cache's long holds |
-//! | [`revoker`] | Lets a writer remove the holds of a cache that has crashed |
+//! | [`generation`] | The hold on a cache as a whole, which lets any process clear it |
+//! | [`writer`] | What a client's writers do about caches, with the three modules below |
+//! | [`revoker`] | Removes the holds of a cache that has crashed |
+//! | [`obstacle`] | Finds the holds for which a writer steps aside |
+//! | [`failover`] | Repeats the invalidations that a former primary may not have passed on |
 //! | [`ended`] | Tells a cache which values it can free |
 
 pub mod ended;
 mod failover;
+pub mod generation;
 mod obstacle;
 pub mod read;
 mod revoker;
@@ -17,7 +22,7 @@ pub mod writer;
 
 use std::sync::Arc;
 
-use self::ended::EndedEntries;
+use self::ended::{EndedEntries, GenerationObserver};
 use crate::engine::session::ticket::{Loss, OnContention, OnDisconnect, Policy, Renewal, Ticket};
 
 /// Returns the policy of a value's read hold, while the value is loaded and while it is cached.
@@ -31,11 +36,19 @@ pub fn entry_policy(ended: &Arc<EndedEntries>) -> Policy {
     }
 }
 
-/// Like [`entry_policy`], for a hold with a long lease that `volume` covers.
-fn covered_policy(ended: &Arc<EndedEntries>, volume: Arc<Ticket>) -> Policy {
+/// Adapts a policy to a hold with a long lease that `volume` covers.
+fn covered_policy(uncovered: Policy, volume: Arc<Ticket>) -> Policy {
     Policy {
         ends_with: Some(volume),
         renewal: Renewal::Late,
+        ..uncovered
+    }
+}
+
+fn generation_policy(ended: &Arc<EndedEntries>) -> Policy {
+    Policy {
+        has_dependents: true,
+        observer: Some(Arc::new(GenerationObserver(ended.clone()))),
         ..entry_policy(ended)
     }
 }

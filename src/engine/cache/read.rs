@@ -11,7 +11,7 @@ use crate::engine::session::release::release;
 use crate::engine::session::renewal::apply_renewal;
 use crate::engine::session::ticket::{Standing, Ticket};
 use crate::error::LockError;
-use crate::protocol::{Feature, Operation};
+use crate::protocol::{Feature, Operation, Reply};
 
 pub struct CachedRead {
     session: Arc<Session>,
@@ -28,6 +28,26 @@ impl CachedRead {
             session,
             ticket: hold.into_ticket(),
         })
+    }
+
+    /// Asks the backend whether the hold has lasted since its grant. If the caller has had another
+    /// read lock since before this call, nothing has been written under the name since that grant.
+    pub fn is_unbroken(&self) -> impl Future<Output = bool> + Send + use<> {
+        let (session, ticket) = (self.session.clone(), self.ticket.clone());
+        async move {
+            let sent_at = ticket.now();
+            let Ok(reply) = session.backend.call(Operation::Renew, &ticket.request).await else {
+                return false;
+            };
+            apply_renewal(&session, &ticket, reply, sent_at);
+            // A duplicate of the first request can have recreated a revoked hold, with a higher token.
+            matches!(reply, Reply::Granted(grant) if grant.token <= ticket.last_token())
+        }
+    }
+
+    /// Unlike a drop, this informs the policy's observer.
+    pub(super) fn release(self) {
+        self.ticket.end();
     }
 
     /// Renews the hold until it is known to be either valid or invalid.

@@ -6,6 +6,8 @@
 //!
 //! * The volume lease is held before a ticket names it, and is never acquired again.
 //! * A covered ticket never queues, so a crash cannot leave a waiter with a long lease behind.
+//! * When the volume lease ends, as in an outage, its holds *lapse*: they stay on the backend, but are
+//!   no longer trusted. One that still exists once a new hold is granted shows that nothing was written.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -15,16 +17,16 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::time::Instant;
 
-use super::ended::EndedEntries;
 use super::{covered_policy, volume_policy};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
+use crate::engine::session::ticket::Policy;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::volume;
-use crate::protocol::{Feature, Kind, Request, TicketTags};
+use crate::protocol::{BackendError, Feature, Kind, Request, TicketTags};
 use crate::sync::MutexExt;
 
-/// How long a cache uses ordinary holds after it has failed to acquire a volume lease.
+/// How long a cache uses ordinary holds after the backend has refused a volume lease.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many names are tried to find one on a given shard.
@@ -34,9 +36,19 @@ static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 /// One cache's volume leases: one for each shard, so that a failed shard affects only its own keys.
 /// Dropping this releases them.
+#[derive(Default)]
 pub struct Volumes {
-    cache: Arc<str>,
     volumes: Mutex<Vec<Volume>>,
+}
+
+pub struct CoveredRead<'a> {
+    pub lock: &'a Arc<str>,
+    /// What listings show as the cache's name. `lock` starts with it.
+    pub cache: &'a str,
+    /// The length of the volume lease.
+    pub lease: Duration,
+    /// What the hold's policy would be without a volume lease.
+    pub policy: Policy,
 }
 
 #[derive(Clone)]
@@ -44,31 +56,37 @@ struct Volume {
     number: u64,
     name: Arc<str>,
     lease: Duration,
-    requested_at: Instant,
-    hold: Shared<BoxFuture<'static, Option<Arc<OwnedTicket>>>>,
+    hold: Shared<BoxFuture<'static, Result<Arc<OwnedTicket>, Failure>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Failure {
+    retry_at: Instant,
 }
 
 impl Volumes {
-    pub fn new(cache: Arc<str>) -> Self {
-        Self {
-            cache,
-            volumes: Mutex::default(),
-        }
+    /// Returns whether holds can be covered by a volume lease of the length `lease`.
+    pub fn are_available(session: &Session, lease: Duration) -> bool {
+        lease < COVERED_LEASE && session.capabilities().supports(Feature::PerLockLeases)
     }
 
-    /// Makes one attempt to read-lock `lock` under a volume lease of the length `lease`.
+    /// Makes one attempt to read-lock a name under a volume lease.
     pub async fn try_read(
         &self,
         session: &Arc<Session>,
-        lock: &Arc<str>,
-        lease: Duration,
-        ended: &Arc<EndedEntries>,
+        read: CoveredRead<'_>,
     ) -> Option<OwnedTicket> {
-        if lease >= COVERED_LEASE || !session.capabilities().supports(Feature::PerLockLeases) {
+        let CoveredRead {
+            lock,
+            cache,
+            lease,
+            policy,
+        } = read;
+        if !Self::are_available(session, lease) {
             return None;
         }
         let Volume { number, hold, .. } = self.volume_for(session, lock, lease)?;
-        let volume = hold.await?;
+        let volume = hold.await.ok()?;
         // If the server has restarted, the load would lose its lock at the next renewal.
         if volume.ticket.needs_revalidation() {
             volume.renew(None).await.ok()?;
@@ -77,10 +95,10 @@ impl Volumes {
             return None;
         }
         let ticket = session.registry.register(&TicketTags::default(), |id| {
-            let id = volume::covered_ticket(&id, &self.cache, number);
+            let id = volume::covered_ticket(&id, cache, number);
             Request::new(lock.clone(), id.into(), Kind::Read, 1, COVERED_LEASE)
         });
-        ticket.set_policy(covered_policy(ended, volume.ticket.clone()));
+        ticket.set_policy(covered_policy(policy, volume.ticket.clone()));
         let hold = OwnedTicket::new(session.clone(), ticket).attempt().await.ok()??;
         hold.ticket.follow_parent();
         hold.ticket.is_held().then_some(hold)
@@ -105,18 +123,28 @@ impl Volumes {
             number,
             name,
             lease,
-            requested_at: Instant::now(),
-            hold: task.map(Result::unwrap_or_default).boxed().shared(),
+            hold: task
+                .map(|result| result.unwrap_or_else(|_| Err(Failure::after(Duration::ZERO))))
+                .boxed()
+                .shared(),
         });
         volumes.last().cloned()
+    }
+}
+
+impl Failure {
+    fn after(delay: Duration) -> Self {
+        Self {
+            retry_at: Instant::now() + delay,
+        }
     }
 }
 
 impl Volume {
     fn is_over(&self) -> bool {
         match self.hold.peek() {
-            Some(Some(hold)) => !hold.ticket.is_held(),
-            Some(None) => self.requested_at.elapsed() > RETRY_INTERVAL,
+            Some(Ok(hold)) => !hold.ticket.is_held(),
+            Some(Err(failure)) => failure.retry_at <= Instant::now(),
             None => false,
         }
     }
@@ -126,7 +154,7 @@ async fn acquire(
     session: Arc<Session>,
     name: Arc<str>,
     lease: Duration,
-) -> Option<Arc<OwnedTicket>> {
+) -> Result<Arc<OwnedTicket>, Failure> {
     let ticket = session.register(
         name,
         Kind::Exclusive,
@@ -136,7 +164,13 @@ async fn acquire(
         &TicketTags::default(),
     );
     ticket.set_policy(volume_policy());
-    let hold = OwnedTicket::new(session, ticket).attempt().await.ok()??;
-    hold.ticket.move_to_background();
-    Some(Arc::new(hold))
+    match OwnedTicket::new(session, ticket).attempt().await {
+        Ok(Some(hold)) => {
+            hold.ticket.move_to_background();
+            Ok(Arc::new(hold))
+        }
+        Err(BackendError::Permanent(_)) => Err(Failure::after(RETRY_INTERVAL)),
+        // The first lookups after an outage must get covered holds, since entries keep theirs.
+        _ => Err(Failure::after(Duration::ZERO)),
+    }
 }

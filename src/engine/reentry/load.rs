@@ -2,14 +2,16 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
+use smallvec::SmallVec;
+
 use crate::sync::MutexExt;
 
 /// A running load. It is part of the call path, so callees record their waits here.
 pub struct Load {
     /// Identifies the cache.
     pub cache: usize,
-    /// The name of the value's lock.
-    pub name: Arc<str>,
+    /// The names of the values' locks, sorted.
+    pub names: SmallVec<[Arc<str>; 1]>,
     waits: Mutex<Vec<Weak<Awaited>>>,
 }
 
@@ -20,10 +22,10 @@ pub enum Awaited {
 }
 
 impl Load {
-    pub fn new(cache: usize, name: Arc<str>) -> Arc<Self> {
+    pub fn new(cache: usize, names: SmallVec<[Arc<str>; 1]>) -> Arc<Self> {
         Arc::new(Self {
             cache,
-            name,
+            names,
             waits: Mutex::default(),
         })
     }

@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 
+use super::eviction::Displaced;
 use super::flight::{FlightLeader, Flights, Loaded};
+use super::job::Protection;
 use super::metrics::{Metrics, Removal};
-use super::store::{Displaced, Entry, Store};
-use crate::engine::{EndedEntries, LockEntry, LockTable, Session, Standing, Volumes};
-use crate::locks::guard::Guard;
+use super::store::{Entry, Store};
+use crate::engine::{EndedEntries, Generations, LockEntry, LockTable, Session, Standing};
 use crate::locks::lock::Lock;
 use crate::owner::Owner;
+use crate::protocol::Feature;
+use crate::protocol::timing::CACHE_LEASE;
 
 /// The settings of one handle.
 #[derive(Clone, Copy, Default)]
@@ -39,7 +42,7 @@ pub enum Locks {
     Keyed {
         table: Arc<LockTable>,
         name: Arc<str>,
-        volumes: Volumes,
+        generations: Arc<Generations>,
     },
 }
 
@@ -52,6 +55,18 @@ impl Options {
             Some(length) => lock.lease(length),
             None => lock,
         }
+    }
+
+    /// Returns the lease of the cache's own holds. The default is short, since losing one only costs
+    /// a request or a load, but it grows with a client's lease that allows for long pauses.
+    pub fn hold_lease(&self, session: &Session) -> Duration {
+        let lease = session.config.lease;
+        self.lease.unwrap_or(
+            match session.capabilities().supports(Feature::PerLockLeases) {
+                true => lease.min(CACHE_LEASE).max(lease / 5),
+                false => lease,
+            },
+        )
     }
 
     /// Returns how much longer `entry` is young enough.
@@ -98,7 +113,7 @@ impl Locks {
 }
 
 impl<T> Core<T> {
-    pub fn new(locks: Locks, capacity: usize) -> Arc<Self> {
+    pub fn new(locks: Locks, ended: Arc<EndedEntries>, capacity: usize) -> Arc<Self> {
         // Lock names are unbounded in number, so a single-value cache gets an empty metric label.
         let label = match &locks {
             Locks::Single(_) => &Arc::default(),
@@ -107,7 +122,7 @@ impl<T> Core<T> {
         Arc::new(Self {
             store: Store::new(capacity),
             flights: Flights::new(),
-            ended: Arc::default(),
+            ended,
             sweeper: OnceLock::new(),
             metrics: Metrics::new(label),
             locks,
@@ -115,29 +130,34 @@ impl<T> Core<T> {
     }
 
     /// Caches a value, unless it has no read lock, a writer is already waiting, or it was invalidated
-    /// during its load. Returns whether the followers can use it.
+    /// or cleared during its load. Returns whether the followers can use it.
     pub fn insert(
         &self,
         leader: &FlightLeader<T>,
         loaded: &Loaded<T>,
-        mut guard: Option<Guard>,
+        mut protection: Option<Protection>,
     ) -> bool {
         // An entry that has ended must not cost a valid one its place.
         self.sweep();
-        let (mut ticket, mut displaced) = (None, None);
+        let (mut ticket, mut displaced) = (None, Displaced::new());
         let is_shared = leader.close_with_value(|| {
-            if let Some(read) = guard.take().and_then(Guard::into_cached_read) {
+            if let Some(Protection { guard, generation }) = protection.take()
+                && let Some(generation) = generation.filter(|it| it.is_current())
+                && let Some(read) = guard.into_cached_read()
+            {
+                generation.limit(&read);
                 ticket = Some(read.ticket.clone());
                 let entry = Entry::new(
                     loaded.value.clone(),
                     read,
+                    generation,
                     self.locks.key_start(),
                     loaded.at,
                 );
                 displaced = self.store.insert(entry);
             }
         });
-        if let Some(Displaced::Evicted(_)) = displaced {
+        if displaced.evicted.is_some() {
             self.metrics.removed(Removal::Evicted);
         }
         // If the hold ended before the entry was stored, a sweep may already have consumed that
@@ -150,16 +170,27 @@ impl<T> Core<T> {
     }
 
     pub fn invalidate(&self, key: &str) {
-        // In this order, because a flight stores its value as it closes.
-        self.flights.close(&self.locks.entry(key).name);
-        if self.store.remove_if(key, |_| true).is_some() {
-            self.metrics.removed(Removal::Manual);
-        }
+        let remove = || self.store.remove_if(key, |_| true);
+        self.remove_manually(remove, || self.flights.close(&self.locks.entry(key).name));
     }
 
     pub fn clear(&self) {
-        self.flights.close_all();
-        for _entry in self.store.remove_where(|_| true) {
+        self.remove_manually(
+            || self.store.remove_where(|_| true),
+            || self.flights.close_all(),
+        );
+    }
+
+    /// Removes twice: a later flight could reuse a lapsed entry, and an earlier one stores its value
+    /// as it closes.
+    fn remove_manually<Removed: IntoIterator>(
+        &self,
+        remove: impl Fn() -> Removed,
+        close_flights: impl FnOnce(),
+    ) {
+        let earlier = remove();
+        close_flights();
+        for _entry in earlier.into_iter().chain(remove()) {
             self.metrics.removed(Removal::Manual);
         }
     }
@@ -169,8 +200,18 @@ impl<T> Core<T> {
         if self.ended.is_empty() {
             return;
         }
-        for name in self.ended.take() {
+        let ended = self.ended.take();
+        for name in ended.names {
             self.remove_invalid(&Options::default(), &name[self.locks.key_start()..]);
+        }
+        if let (true, Locks::Keyed { generations, .. }) = (ended.has_generation, &self.locks) {
+            let remaining = generations.remaining();
+            let is_over = |Entry { generation, .. }: &Entry<T>| {
+                generation.is_released() && !remaining.iter().any(|it| it.is_same_as(generation))
+            };
+            for entry in self.store.remove_where(is_over) {
+                self.count_removal(&Options::default(), &entry);
+            }
         }
     }
 
@@ -191,16 +232,24 @@ impl<T> Core<T> {
     }
 
     pub fn remove_invalid(&self, options: &Options, key: &str) {
-        let is_invalid = |entry: &Entry<T>| options.status(entry) == Standing::Invalid;
-        if let Some(entry) = self.store.remove_if(key, is_invalid) {
-            self.metrics.removed(if entry.read.ticket.is_contended() {
-                Removal::Write
-            } else if options.time_left(&entry).is_zero() {
-                Removal::MaxAge
-            } else {
-                Removal::Lost
-            });
+        self.remove_if(options, key, |standing| standing == Standing::Invalid);
+    }
+
+    pub fn remove_if(&self, options: &Options, key: &str, condition: impl Fn(Standing) -> bool) {
+        if let Some(entry) = self.store.remove_if(key, |entry| condition(options.status(entry))) {
+            self.count_removal(options, &entry);
         }
+    }
+
+    fn count_removal(&self, options: &Options, entry: &Entry<T>) {
+        let is_written = entry.read.ticket.is_contended() || entry.generation.is_cleared();
+        self.metrics.removed(if is_written {
+            Removal::Write
+        } else if options.time_left(entry).is_zero() {
+            Removal::MaxAge
+        } else {
+            Removal::Lost
+        });
     }
 
     /// Sweeps on behalf of a cache whose values no task can free, because they may not be `Send`.

@@ -39,6 +39,23 @@ pub struct Queues<E> {
     capacity: usize,
 }
 
+/// What an insertion leaves to be dropped outside every lock.
+pub struct Displaced<E> {
+    /// The entry that had to make room.
+    pub evicted: Option<Arc<E>>,
+    /// Entries that are no longer in the cache. These may be the last references to them.
+    pub others: Vec<Arc<E>>,
+}
+
+impl<E> Displaced<E> {
+    pub fn new() -> Self {
+        Self {
+            evicted: None,
+            others: Vec::new(),
+        }
+    }
+}
+
 impl Usage {
     pub fn new(key_hash: u64) -> Self {
         Self {
@@ -74,11 +91,13 @@ impl<E: AsRef<Usage>> Queues<E> {
         self.len
     }
 
-    /// Adds an entry, and returns the one that has to make room for it, if any.
-    pub fn insert(&mut self, entry: &Arc<E>) -> Option<Arc<E>> {
+    pub fn insert(&mut self, entry: &Arc<E>) -> Displaced<E> {
         let usage = usage_of(entry);
         let is_returning = self.recent.pop(&usage.key_hash).is_some();
-        let evicted = (self.len >= self.capacity).then(|| self.evict()).flatten();
+        let mut displaced = Displaced::new();
+        if self.len >= self.capacity {
+            displaced.evicted = self.evict(&mut displaced.others);
+        }
         if self.probation.len() + self.main.len() > 2 * self.len + PROBATION_SHARE {
             self.probation.retain(|entry| entry.strong_count() > 0);
             self.main.retain(|entry| entry.strong_count() > 0);
@@ -91,7 +110,7 @@ impl<E: AsRef<Usage>> Queues<E> {
             self.probation_len += 1;
             self.probation.push_back(Arc::downgrade(entry));
         }
-        evicted
+        displaced
     }
 
     /// Removes an entry that is no longer valid. Being written does not make a key less popular.
@@ -103,7 +122,7 @@ impl<E: AsRef<Usage>> Queues<E> {
         self.forget(usage);
     }
 
-    fn evict(&mut self) -> Option<Arc<E>> {
+    fn evict(&mut self, skipped: &mut Vec<Arc<E>>) -> Option<Arc<E>> {
         // Concurrent hits could otherwise keep every entry forever.
         let mut laps_left = self.len.saturating_mul(MAX_HITS.into());
         loop {
@@ -114,11 +133,14 @@ impl<E: AsRef<Usage>> Queues<E> {
                 false => &mut self.main,
             };
             let next = queue.pop_front()?;
-            let is_present = |entry: &Arc<E>| !usage_of(entry).is_removed.load(Relaxed);
-            let Some(entry) = next.upgrade().filter(is_present) else {
+            let Some(entry) = next.upgrade() else {
                 continue;
             };
             let usage = usage_of(&entry);
+            if usage.is_removed.load(Relaxed) {
+                skipped.push(entry);
+                continue;
+            }
             let hits = usage.hits.load(Relaxed);
             if hits == 0 || laps_left == 0 {
                 if is_on_probation {
@@ -186,7 +208,7 @@ mod tests {
                 return true;
             }
             let entry = Arc::new(Entry(Usage::new(key)));
-            if let Some(evicted) = self.queues.insert(&entry) {
+            if let Some(evicted) = self.queues.insert(&entry).evicted {
                 self.entries.remove(&evicted.0.key_hash).unwrap();
             }
             self.entries.insert(key, entry);

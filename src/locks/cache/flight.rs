@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::engine::{GuardView, Load};
+use crate::engine::{Generation, GuardView, Load};
 use crate::error::LockError;
 use crate::sync::MutexExt;
 
@@ -68,6 +68,8 @@ pub struct Started {
     pub load: Arc<Load>,
     /// `None` if the load runs without its read lock.
     pub read: Option<GuardView>,
+    /// `None` if the cache could be cleared without this client noticing.
+    pub generation: Option<Generation>,
     /// By the clock that leases are measured with.
     pub at: Instant,
 }
@@ -203,28 +205,30 @@ impl LeaderState {
 }
 
 impl Started {
-    /// Returns whether no write can have begun since the load started.
+    /// Returns whether no write can have begun, and no clearing completed, since the load started.
     fn is_protected(&self) -> bool {
         let is_trusted = |read: &GuardView| read.is_held() && !read.ticket().needs_revalidation();
         self.read.as_ref().is_some_and(is_trusted)
+            && self.generation.as_ref().is_some_and(Generation::is_current)
     }
 }
 
-impl<T> FlightLeader<T> {
-    /// Awaits `work`, and lets the followers see that it is being polled.
-    pub async fn drive<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
-        poll_fn(|cx| {
-            self.attempt.set_polling(Polling::Running);
-            let progress = work.as_mut().poll(cx);
-            if progress.is_pending() {
-                let suspended = Polling::Suspended(cx.waker().clone());
-                self.attempt.set_polling(suspended);
+/// Awaits `work`, and lets the followers of `leaders` see that it is being polled.
+pub async fn drive<T, F: Future>(leaders: &[&FlightLeader<T>], mut work: Pin<&mut F>) -> F::Output {
+    poll_fn(|cx| {
+        leaders.iter().for_each(|leader| leader.attempt.set_polling(Polling::Running));
+        let progress = work.as_mut().poll(cx);
+        if progress.is_pending() {
+            for leader in leaders {
+                leader.attempt.set_polling(Polling::Suspended(cx.waker().clone()));
             }
-            progress
-        })
-        .await
-    }
+        }
+        progress
+    })
+    .await
+}
 
+impl<T> FlightLeader<T> {
     /// Records that a new task is about to continue the work. Its worker may be blocked.
     pub fn move_to_task(&self) {
         self.attempt.set_polling(Polling::Woken(Instant::now()));

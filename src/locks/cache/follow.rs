@@ -90,7 +90,7 @@ impl<'a, T> Follower<'a, '_, T> {
     fn check_load(
         &self,
         attempt: &Arc<LeaderState>,
-        Started { load, read, at }: &Started,
+        Started { load, read, at, .. }: &Started,
         waited: Duration,
     ) -> Option<FollowResult<'a, T>> {
         let is_held_by_caller = |name: &str| Frames::find(name, |_, _| Some(())).is_some();

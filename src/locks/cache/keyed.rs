@@ -4,17 +4,20 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
+
 use super::core::{Core, Locks, Options};
 use super::error::LoadError;
-use crate::engine::{LockTable, Volumes};
+use super::patience;
+use crate::engine::{EndedEntries, Generations, LockTable};
 use crate::error::LockError;
 use crate::locks::lock::Lock;
-use crate::protocol::Kind;
+use crate::protocol::{Kind, generation};
 
 /// A bounded in-memory cache whose values are never older than the last completed write.
 ///
 /// Each value is loaded and kept under the read lock `<name>:<key>`, which the cache releases when
-/// a writer waits. When the cache is full, an entry that was not used recently is evicted. Create
+/// a writer waits. When the cache is full, a rarely used entry is evicted. Create
 /// the cache once with [`Client::cache`](crate::Client::cache); clones share its entries.
 ///
 /// # Examples
@@ -44,20 +47,23 @@ pub struct Cache<T> {
 
 impl<T> Cache<T> {
     pub(crate) fn new(table: Arc<LockTable>, name: String, capacity: usize) -> Self {
-        let name = Arc::<str>::from(name);
+        let (name, ended) = (Arc::<str>::from(name), Arc::<EndedEntries>::default());
         let locks = Locks::Keyed {
             table,
-            volumes: Volumes::new(name.clone()),
+            generations: Generations::new(name.clone(), ended.clone()),
             name,
         };
         Self {
-            core: Core::new(locks, capacity),
+            core: Core::new(locks, ended, capacity),
             options: Options::default(),
         }
     }
 
-    /// Sets the lease of the cache's locks, which bounds how long a crashed reader blocks writers.
-    /// A slow load may block them for a sixth of it, or 5 s if that is longer. See [`Lock::lease`].
+    /// Sets the lease of the cache's locks, which bounds how long a crashed process blocks a key.
+    ///
+    /// By default, a write has the client's lease. Cached values have 6 s, or the client's lease if
+    /// that is shorter, or a fifth of it if it is above 30 s. A load fails if an outage outlasts that.
+    /// A slow load may block writers for a sixth of it, or 5 s if that is longer. See [`Lock::lease`].
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);
@@ -183,13 +189,66 @@ impl<T> Cache<T> {
         self.core.invalidate(key);
     }
 
-    /// Like [`invalidate`](Self::invalidate), for all keys.
+    /// Like [`invalidate`](Self::invalidate), for all keys. See also
+    /// [`clear_everywhere`](Self::clear_everywhere).
     #[doc(alias = "invalidate_all")]
     pub fn clear(&self) {
         self.core.clear();
     }
 
-    /// Returns the number of values in memory, including any that have exceeded the maximum age.
+    /// Clears every cache with this name, in every process. Call it after committing a change that
+    /// was made without the keys' write locks, such as a bulk import.
+    ///
+    /// Once it has returned, no lookup that begins receives a value whose load began before the call.
+    /// Lookups do not wait for it, and running loads are not cancelled. Like a write, it waits for
+    /// the [lease](Self::lease) of a process that has crashed.
+    ///
+    /// It does not reach a cache in lockwright 0.1.1 or earlier, nor a [`Cached`](crate::Cached).
+    ///
+    /// # Errors
+    ///
+    /// Returns any error of [`Lock::lock`], or [`LockError::TimedOut`] after two minutes, or two
+    /// leases if that is longer. Some caches may then still have their values, so call it again.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, some caches may not have been cleared.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// # async fn import_price_list() -> anyhow::Result<()> { Ok(()) }
+    /// let prices = client.cache::<u32>("prices", 10_000);
+    /// import_price_list().await?;
+    /// prices.clear_everywhere().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn clear_everywhere(&self) -> Result<(), LockError> {
+        let Locks::Keyed { table, name, .. } = &self.core.locks else {
+            unreachable!("a `Cache` has keyed locks");
+        };
+        let (session, lease) = (&table.session, self.options.hold_lease(&table.session));
+        let write = |name: String| {
+            let mut lock = Lock::new(Kind::Write, [table.entry(name)]).dedicated();
+            // Nothing is cached while this is held, so it must not outlast a crash for long.
+            lock.options.lease = Some(lease).filter(|lease| *lease != session.config.lease);
+            lock.timeout(patience::timeout(&self.options, session))
+        };
+        let clear = async |lock: Lock| {
+            // The caches were cleared before the grant, so losing the lock does no harm.
+            let _ = lock.lock().await.map_err(|error| lock.explain(error))?.unlock().await;
+            Ok(())
+        };
+        let locks = generation::lock_names(&*session.backend, name).map(write);
+        try_join_all(locks.map(clear)).await.map(drop)
+    }
+
+    /// Returns the number of values in memory, including any that have exceeded the maximum age, or
+    /// have to be revalidated after an outage.
     #[doc(alias = "len")]
     pub fn entry_count(&self) -> usize {
         self.core.sweep();

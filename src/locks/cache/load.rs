@@ -1,4 +1,4 @@
-//! Runs a load as a callee of its read lock and of its caller's locks.
+//! Runs a load as a callee of its read locks and of its caller's locks.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tokio::time::timeout;
 
 use crate::engine::{Call, Frames, GuardView, Load, Role};
 use crate::error::LockError;
-use crate::locks::guard::Guard;
 use crate::runtime::with_timers;
 
 /// A guard that is evicted while others keep the ticket wakes no task, so the load also checks.
@@ -23,76 +23,66 @@ pub enum OnLoss {
     Continue,
 }
 
-/// The fields are dropped in this order.
+/// It must be dropped before the guards that it observes.
 pub struct LoadScope {
     call: Call,
     pub load: Arc<Load>,
-    /// `None` if the load reads through, without a lock.
-    guard: Option<Guard>,
+    /// Empty if the load reads through, without a lock.
+    reads: SmallVec<[GuardView; 1]>,
 }
 
 impl LoadScope {
-    /// Extends the current call path, which the load keeps if it moves to another task.
-    pub fn new(load: Arc<Load>, mut guard: Option<Guard>) -> Self {
-        if let Some(guard) = &mut guard {
-            guard.make_reentrant();
-            if let Some((holder, id)) = guard.parts[0].view().holder() {
-                holder.begin_load(id);
-            }
-        }
-        let view = guard.as_ref().map(|guard| guard.parts[0].view().clone());
+    /// Extends the current call path, which the load keeps if it moves to another task. `reads` are
+    /// sorted by name.
+    pub fn new(load: Arc<Load>, reads: SmallVec<[GuardView; 1]>) -> Self {
         Self {
-            call: Frames::current().call_as(view, Role::Load(load.clone())),
+            call: Frames::current().call_as(reads.iter().cloned(), Role::Load(load.clone())),
             load,
-            guard,
+            reads,
         }
-    }
-
-    pub fn read(&self) -> Option<&GuardView> {
-        Some(self.guard.as_ref()?.parts[0].view())
     }
 
     pub fn enter<R>(&self, work: impl FnOnce() -> R) -> R {
         self.call.enter(work)
     }
 
-    /// Runs `load`, and cancels it if the read lock is lost, unless it may continue.
+    /// Runs `load`, and cancels it if a read lock is lost, unless it may continue.
     pub async fn run<F: Future>(&self, load: F, on_loss: OnLoss) -> Result<F::Output, LockError> {
         let mut load = pin!(load);
-        let read = self.read().filter(|_| on_loss == OnLoss::Fail);
+        let reads = match on_loss {
+            OnLoss::Fail => &self.reads[..],
+            OnLoss::Continue => &[],
+        };
         let mut lost = pin!(async {
-            let Some(read) = read else {
+            let Some(first) = reads.first() else {
                 return pending().await;
             };
-            let lost = async { while timeout(CHECK_INTERVAL, read.lost()).await.is_err() {} };
+            // Each check wakes the task, which then looks at the other locks too.
+            let lost = async { while timeout(CHECK_INTERVAL, first.lost()).await.is_err() {} };
             with_timers(pin!(lost)).await;
         });
+        let are_held = || reads.iter().all(GuardView::is_held);
         poll_fn(|cx| {
             // A load must not take another step once a writer may have started.
-            if read.is_none_or(GuardView::is_held) {
-                let progress = self.enter(|| load.as_mut().poll(cx));
-                if progress.is_ready() || lost.as_mut().poll(cx).is_pending() {
-                    return progress.map(Ok);
+            if are_held() {
+                match self.enter(|| load.as_mut().poll(cx)) {
+                    Poll::Ready(output) => return Poll::Ready(Ok(output)),
+                    Poll::Pending if lost.as_mut().poll(cx).is_pending() => return Poll::Pending,
+                    Poll::Pending => {}
                 }
             }
-            Poll::Ready(Err(self.loss()))
+            Poll::Ready(Err(self.loss().unwrap_or(LockError::Lost)))
         })
         .await
     }
 
-    /// Returns the error of a load whose read lock has ended.
-    pub fn loss(&self) -> LockError {
-        let holder = self.read().and_then(GuardView::holder);
-        if !holder.is_some_and(|(holder, _)| holder.has_evicted_loads()) {
-            return LockError::Lost;
+    /// Returns the load's error, if one of its read locks has ended.
+    pub fn loss(&self) -> Option<LockError> {
+        let lost = self.reads.iter().find(|read| !read.is_held())?;
+        if !lost.holder().is_some_and(|(holder, _)| holder.has_evicted_loads()) {
+            return Some(LockError::Lost);
         }
-        let own_lock = || self.load.name.to_string();
-        let lock = self.load.awaited_lock().unwrap_or_else(own_lock);
-        LockError::TimedOut { lock }
-    }
-
-    pub fn into_guard(self) -> Option<Guard> {
-        drop(self.call);
-        self.guard
+        let lock = self.load.awaited_lock().unwrap_or_else(|| lost.name().to_owned());
+        Some(LockError::TimedOut { lock })
     }
 }

@@ -8,11 +8,13 @@ use std::panic;
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
+use smallvec::smallvec;
 use tracing::Instrument;
 
 use super::core::{Core, Options};
 use super::error::LoadError;
 use super::flight::SharedError;
+use super::job::{LoadJob, Values};
 use super::miss::{Miss, Next};
 use crate::engine::Frames;
 use crate::error::LockError;
@@ -33,12 +35,13 @@ impl<T> Core<T> {
         Box::pin(async {
             // `E` cannot be shared between callers, so after a failed load a follower runs its own.
             let own_error = |_| None::<Infallible>;
-            let job = match Miss::new(self, options, key).resolve(own_error).await? {
+            let key = match Miss::new(self, options, key).resolve(own_error).await? {
                 Next::Value(value) => return Ok(value),
                 Next::Failed(never) => match never {},
-                Next::Load(job) => job,
+                Next::Load(key) => key,
             };
-            job.run(load, |_| None).await?
+            let job = LoadJob::new(self.clone(), options, smallvec![key]);
+            job.run(load.map_ok(one_value), |_| None).await?.map(only_value)
         })
         .await
     }
@@ -60,28 +63,53 @@ impl<T> Core<T> {
         self.start_sweeper();
         Box::pin(async {
             let own_error = |error: SharedError| error.downcast().ok();
-            let job = match Miss::new(self, options, key).resolve(own_error).await? {
+            let key = match Miss::new(self, options, key).resolve(own_error).await? {
                 Next::Value(value) => return Ok(value),
                 Next::Failed(error) => return Err(LoadError::Load(error)),
-                Next::Load(job) => job,
+                Next::Load(key) => key,
             };
-            // A load in a task could outlive its caller's wait. If it can re-enter the caller's locks,
-            // it would then run inside them, concurrently with the caller.
-            let is_inline = Frames::current().has_reentrant_caller();
-            let load = job.start(load).map_err(Arc::new);
-            let detached = job.leader().filter(|_| !is_inline);
-            let is_detached = detached.inspect(|leader| leader.move_to_task()).is_some();
-            let run = job.run(load, |error| Some(error.clone() as SharedError));
-            if !is_detached {
-                return run.await?.map_err(LoadError::Load);
-            }
-            let task = self.locks.session().tasks.runtime().spawn(run.in_current_span());
-            match task.await.map_err(|error| error.try_into_panic()) {
-                Ok(result) => result?.map_err(LoadError::Load),
-                Err(Ok(payload)) => panic::resume_unwind(payload),
-                Err(Err(_)) => Err(LockError::Closed.into()),
-            }
+            let job = LoadJob::new(self.clone(), options, smallvec![key]);
+            let load = job.start(load).map_ok(one_value);
+            self.run_shared(job, load).await.map(only_value)
         })
         .await
     }
+
+    /// Runs a load in a task if it can, and shares its error.
+    pub async fn run_shared<E>(
+        &self,
+        job: Box<LoadJob<T>>,
+        load: impl Future<Output = Result<Values<T>, E>> + Send + 'static,
+    ) -> Result<Values<T>, LoadError<E>>
+    where
+        T: Send + Sync + 'static,
+        E: Send + Sync + 'static,
+    {
+        // A load in a task could outlive its caller's wait. If it can re-enter the caller's locks,
+        // it would then run inside them, concurrently with the caller.
+        let is_inline = job.leaders().is_empty() || Frames::current().has_reentrant_caller();
+        if !is_inline {
+            job.leaders().iter().for_each(|leader| leader.move_to_task());
+        }
+        let run = job.run(load.map_err(Arc::new), |error| {
+            Some(error.clone() as SharedError)
+        });
+        if is_inline {
+            return run.await?.map_err(LoadError::Load);
+        }
+        let task = self.locks.session().tasks.runtime().spawn(run.in_current_span());
+        match task.await.map_err(|error| error.try_into_panic()) {
+            Ok(result) => result?.map_err(LoadError::Load),
+            Err(Ok(payload)) => panic::resume_unwind(payload),
+            Err(Err(_)) => Err(LockError::Closed.into()),
+        }
+    }
+}
+
+fn one_value<T>(value: T) -> Values<T> {
+    smallvec![Some(Arc::new(value))]
+}
+
+fn only_value<T>(mut values: Values<T>) -> Arc<T> {
+    values.pop().flatten().expect("the load of one key has a value")
 }

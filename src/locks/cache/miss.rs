@@ -2,32 +2,29 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use smallvec::smallvec;
 use tokio::time::Instant;
 
-use super::core::{Core, Locks, Options};
-use super::flight::{Flight, FlightLeader, Outcome, Participant, SharedError, Started};
+use super::access::Access;
+use super::core::{Core, Options};
+use super::flight::{self, Flight, FlightLeader, Outcome, Participant, SharedError, Started};
 use super::follow::{FollowResult, Follower};
-use super::job::LoadJob;
-use super::load::{LoadScope, OnLoss};
+use super::job::{LoadKey, Protection};
 use super::patience::{GiveUp, Patience};
-use super::store::Entry;
-use crate::engine::{Claim, Frames, GuardPart, GuardView, Load, LockEntry, Standing, entry_policy};
+use crate::engine::{Frames, Load, LockEntry};
 use crate::error::LockError;
 use crate::locks::guard::Guard;
 use crate::locks::lock::Lock;
 use crate::protocol::{Feature, Kind};
 use crate::runtime::with_timers;
 
-/// One call that has missed.
+/// One key that a call has missed.
 pub struct Miss<'a, T> {
-    core: &'a Arc<Core<T>>,
-    options: &'a Options,
-    key: &'a str,
-    entry: Arc<LockEntry>,
-    read: Lock,
+    pub core: &'a Arc<Core<T>>,
+    pub options: &'a Options,
+    pub key: &'a str,
+    pub entry: Arc<LockEntry>,
+    pub read: Lock,
     /// By the clock that leases are measured with.
     called_at: Instant,
 }
@@ -36,13 +33,7 @@ pub struct Miss<'a, T> {
 pub enum Next<T, E> {
     Value(Arc<T>),
     Failed(E),
-    Load(Box<LoadJob<T>>),
-}
-
-/// What a leader has before it loads.
-enum Access<T> {
-    Revalidated(Arc<T>),
-    Locked(Guard),
+    Load(LoadKey<T>),
 }
 
 impl<'a, T> Miss<'a, T> {
@@ -62,11 +53,18 @@ impl<'a, T> Miss<'a, T> {
     /// Waits for another caller's result, or until this caller can load. `own_error` accepts the
     /// error of another caller's load.
     pub async fn resolve<E>(
-        self,
+        &self,
         own_error: impl Fn(SharedError) -> Option<E>,
     ) -> Result<Next<T, E>, LockError> {
         self.validate()?;
-        let mut patience = Patience::new(self.entry.name.clone(), self.options, self.lease());
+        self.wait(own_error).await.map_err(|error| error.naming(&self.entry.name))
+    }
+
+    async fn wait<E>(
+        &self,
+        own_error: impl Fn(SharedError) -> Option<E>,
+    ) -> Result<Next<T, E>, LockError> {
+        let mut patience = self.patience();
         // A caller that holds the lock may be halfway through a write, and must not wait for
         // another caller's load, which in turn waits for the lock.
         if self.read.may_reenter() {
@@ -75,14 +73,12 @@ impl<'a, T> Miss<'a, T> {
                 patience.forbid_read_through();
             }
             let guard = self.within(&patience, self.read.lock()).await?;
-            return Ok(self.load(guard, None));
+            return Ok(Next::Load(self.unshared(guard)));
         }
         let capabilities = self.entry.session().capabilities();
         capabilities.require(Feature::ContentionEvents)?;
         loop {
-            let (flights, name) = (&self.core.flights, &self.entry.name);
-            let acceptable = |load: &Started| self.is_young_enough(load.at);
-            let next = match flights.join(name, patience.read_through_at(), acceptable) {
+            let next = match self.join(&patience) {
                 Participant::Leader(leader) => self.lead(leader, &patience).await?,
                 Participant::Follower(flight) => {
                     Box::pin(self.follow(&flight, &mut patience, &own_error)).await?
@@ -94,14 +90,25 @@ impl<'a, T> Miss<'a, T> {
         }
     }
 
-    fn validate(&self) -> Result<(), LockError> {
+    pub fn patience(&self) -> Patience {
+        Patience::new(self.entry.name.clone(), self.options, self.entry.session())
+    }
+
+    pub fn join(&self, patience: &Patience) -> Participant<T> {
+        let acceptable = |load: &Started| self.is_young_enough(load.at);
+        self.core.flights.join(&self.entry.name, patience.read_through_at(), acceptable)
+    }
+
+    pub fn validate(&self) -> Result<(), LockError> {
         if self.core.store.capacity() == 0 {
             return Err(LockError::Refused(format!(
                 "invalid capacity 0 for cache {:?}: expected at least 1",
                 self.core.locks.name()
             )));
         }
-        let is_own = |load: &Load| load.cache == self.core.id() && load.name == self.entry.name;
+        let is_own = |load: &Load| {
+            load.cache == self.core.id() && load.names.binary_search(&self.entry.name).is_ok()
+        };
         if Frames::current().loads().any(is_own) {
             return Err(LockError::Refused(format!(
                 "the load of {:?} needs its own value (break the cycle between the loads)",
@@ -139,22 +146,13 @@ impl<'a, T> Miss<'a, T> {
             }
             FollowResult::Finished(_) | FollowResult::Left => None,
             FollowResult::TookOver(leader) => self.lead(leader, patience).await?,
-            FollowResult::GaveUp(GiveUp::ReadThrough) => Some(self.load(None, None)),
+            FollowResult::GaveUp(GiveUp::ReadThrough) => Some(Next::Load(self.unshared(None))),
             FollowResult::GaveUp(GiveUp::Fail(error)) => return Err(error),
             FollowResult::Blocked(read) => {
                 let guard = self.read_beside(&read).await;
-                guard.map(|guard| self.load(Some(guard), None))
+                guard.map(|guard| Next::Load(self.unshared(Some(guard))))
             }
         })
-    }
-
-    /// Acquires the read lock without queueing, beside the load that holds `read`.
-    async fn read_beside(&self, read: &GuardView) -> Option<Guard> {
-        // Try a separate read lock first, because a load whose guard is shared cannot cache its value.
-        // If a waiting writer makes that fail, the value would not be cached anyway.
-        let own = self.read.clone().dedicated().try_lock().await;
-        let shared = || GuardPart::share(read).map(|part| self.guard(part));
-        own.ok().flatten().or_else(shared)
     }
 
     /// Returns `None` if the caller has to start over.
@@ -164,15 +162,17 @@ impl<'a, T> Miss<'a, T> {
         patience: &Patience,
     ) -> Result<Option<Next<T, E>>, LockError> {
         let access = {
-            let access = pin!(self.within(patience, self.revalidate_or_lock(&leader)));
-            leader.drive(access).await
+            let access = pin!(self.within(patience, self.access(&leader)));
+            flight::drive(&[&leader], access).await
         };
-        let guard = match access {
+        let protection = match access {
             // Each follower checks the entry against its own `max_age`.
             Ok(Some(Access::Revalidated(value))) => return Ok(Some(Next::Value(value))),
             // The caller was set aside for a while, and its successor has probably loaded the value.
             Ok(_) if leader.is_replaced() => return Ok(None),
-            Ok(Some(Access::Locked(guard))) => Some(guard),
+            // Or it was set aside while it checked a lapsed entry, and a writer has evicted it.
+            Ok(Some(Access::Locked(protection))) if !protection.guard.is_held() => return Ok(None),
+            Ok(Some(Access::Locked(protection))) => Some(protection),
             Ok(None) => None,
             Err(error) => {
                 // In an outage, the callers fail together. Other errors depend on who asks.
@@ -182,11 +182,16 @@ impl<'a, T> Miss<'a, T> {
                 return Err(error);
             }
         };
-        Ok(Some(self.load(guard, Some(leader))))
+        let name = self.entry.name.clone();
+        Ok(Some(Next::Load(LoadKey::new(
+            name,
+            Some(leader),
+            protection,
+        ))))
     }
 
     /// Awaits `access`, or returns `None` if the caller should load without it.
-    async fn within<A>(
+    pub async fn within<A>(
         &self,
         patience: &Patience,
         access: impl Future<Output = Result<A, LockError>>,
@@ -212,65 +217,10 @@ impl<'a, T> Miss<'a, T> {
         .await
     }
 
-    async fn revalidate_or_lock(&self, leader: &FlightLeader<T>) -> Result<Access<T>, LockError> {
-        let (core, options) = (self.core, self.options);
-        let renewal = |entry: &Entry<T>| {
-            (options.status(entry) == Standing::Unconfirmed).then(|| entry.read.revalidate())
-        };
-        while let Some(renewal) = core.store.find(self.key, renewal) {
-            renewal.await?;
-        }
-        if let Some(value) = leader.close_if(|| core.valid_value(options, self.key)) {
-            return Ok(Access::Revalidated(value));
-        }
-        core.remove_invalid(options, self.key);
-
-        if let Some(guard) = self.try_covered().await {
-            return Ok(Access::Locked(guard));
-        }
-        loop {
-            // Only an ordinary ticket may queue, and it reports whatever error there is.
-            let guard = self.read.clone().dedicated().lock().await?;
-            let part = &guard.parts[0];
-            part.view().ticket().set_policy(entry_policy(&core.ended));
-            // Otherwise the hold would be renewed forever if this future is no longer polled.
-            part.make_provisional(self.lease());
-            if let Some(covered) = self.try_covered().await {
-                return Ok(Access::Locked(covered));
-            }
-            if guard.is_held() {
-                part.confirm();
-                return Ok(Access::Locked(guard));
-            }
-        }
-    }
-
-    async fn try_covered(&self) -> Option<Guard> {
-        let Locks::Keyed { volumes, .. } = &self.core.locks else {
-            return None;
-        };
-        let (session, name) = (self.entry.session(), &self.entry.name);
-        let hold = volumes.try_read(session, name, self.lease(), &self.core.ended);
-        Some(self.guard(GuardPart::direct(Claim::dedicated(hold.await?))))
-    }
-
-    fn guard(&self, part: GuardPart) -> Guard {
-        let token = part.view().token;
-        Guard::new(smallvec![part], smallvec![self.entry.clone()], token)
-    }
-
-    fn load<E>(&self, guard: Option<Guard>, leader: Option<FlightLeader<T>>) -> Next<T, E> {
-        let scope = LoadScope::new(Load::new(self.core.id(), self.entry.name.clone()), guard);
-        let on_loss = match self.options.read_through_after {
-            Some(_) => OnLoss::Continue,
-            None => OnLoss::Fail,
-        };
-        Next::Load(LoadJob::new(self.core.clone(), scope, leader, on_loss))
-    }
-
-    fn lease(&self) -> Duration {
-        let default = self.entry.session().config.lease;
-        self.options.lease.unwrap_or(default)
+    /// Prepares a load whose result is neither shared nor cached.
+    pub fn unshared(&self, guard: Option<Guard>) -> LoadKey<T> {
+        let protection = guard.map(|guard| Protection::new(guard, None));
+        LoadKey::new(self.entry.name.clone(), None, protection)
     }
 
     /// Returns whether a load that started at `loaded_at` satisfies this caller's `max_age`.

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`lookup`] | `get` and `get_with` |
 //! | [`miss`] | Leads or follows the load of a missing value |
+//! | [`access`] | Gets a leader its read lock, or revalidates the entry |
 //! | [`core`](self::core) | Serves hits, and adds and removes entries |
 //! | [`store`] | The entries |
 //! | [`eviction`] | Chooses the entry that makes room |
@@ -18,6 +19,7 @@
 //! | [`load`] | Makes a load a callee of its read lock, and cancels it if that is lost |
 //! | [`write`](mod@write) | The write that outlives its caller |
 
+mod access;
 mod core;
 mod error;
 mod eviction;

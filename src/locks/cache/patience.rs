@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::core::Options;
-use crate::engine::Frames;
+use crate::engine::{Frames, Session};
 use crate::error::LockError;
 use crate::telemetry;
 
@@ -38,13 +38,18 @@ pub enum GiveUp {
     Fail(LockError),
 }
 
+/// Returns the limit on a wait for another client's lock.
+pub fn timeout(options: &Options, session: &Session) -> Duration {
+    TIMEOUT.max(options.lease.unwrap_or(session.config.lease).saturating_mul(2))
+}
+
 impl Patience {
-    pub fn new(lock: Arc<str>, options: &Options, lease: Duration) -> Self {
+    pub fn new(lock: Arc<str>, options: &Options, session: &Session) -> Self {
         Self {
             lock,
             since: Instant::now(),
             read_through_after: options.read_through_after,
-            timeout: TIMEOUT.max(2 * lease),
+            timeout: timeout(options, session),
             deadlock_timeout: DEADLOCK_TIMEOUT + CHECK_INTERVAL.mul_f64(fastrand::f64()),
         }
     }
@@ -112,16 +117,18 @@ impl Patience {
         } else {
             now + CHECK_INTERVAL
         };
+        let end = self.since.checked_add(self.timeout).filter(|end| now < *end);
+        let next = end.map_or(next, |end| end.min(next));
         let read_through_at = self.read_through_at().filter(|at| *at < next);
         read_through_at.unwrap_or(next)
     }
 
     pub async fn exhausted(&self) -> GiveUp {
         loop {
-            sleep_until(self.next_check()).await;
             if let Some(give_up) = self.check() {
                 return give_up;
             }
+            sleep_until(self.next_check()).await;
         }
     }
 }

@@ -51,13 +51,13 @@ const KEY: &str = "";
 impl<T> Cached<T> {
     pub(crate) fn new(entry: Arc<LockEntry>) -> Self {
         Self {
-            core: Core::new(Locks::Single(entry), 1),
+            core: Core::new(Locks::Single(entry), Arc::default(), 1),
             options: Options::default(),
         }
     }
 
-    /// Sets the lease of the read lock, which bounds how long a crashed reader blocks writers. See
-    /// [`Lock::lease`].
+    /// Sets the lease of the read lock, which bounds how long a crashed reader blocks writers. The
+    /// default is that of [`Cache::lease`](crate::Cache::lease).
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);

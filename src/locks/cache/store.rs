@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 
 use tokio::time::Instant;
 
-use super::eviction::{Queues, Usage};
-use crate::engine::CachedRead;
+use super::eviction::{Displaced, Queues, Usage};
+use crate::engine::{CachedRead, Generation};
 use crate::sync::MutexExt;
 
 const MAX_SHARDS: usize = 64;
@@ -19,6 +19,7 @@ const MAX_SHARDS: usize = 64;
 pub struct Entry<T> {
     pub value: Arc<T>,
     pub read: CachedRead,
+    pub generation: Generation,
     /// When the load started.
     pub loaded_at: Instant,
     /// Where the key starts in the lock's name.
@@ -38,20 +39,21 @@ pub struct Store<T> {
 #[repr(align(64))]
 struct Shard<T>(RwLock<HashSet<ByKey<T>>>);
 
-/// The entry whose place a new one has taken.
-pub enum Displaced<T> {
-    Replaced(#[expect(dead_code, reason = "only dropped")] Arc<Entry<T>>),
-    Evicted(#[expect(dead_code, reason = "only dropped")] Arc<Entry<T>>),
-}
-
 struct ByKey<T>(Arc<Entry<T>>);
 
 impl<T> Entry<T> {
-    pub fn new(value: Arc<T>, read: CachedRead, key_start: usize, loaded_at: Instant) -> Self {
+    pub fn new(
+        value: Arc<T>,
+        read: CachedRead,
+        generation: Generation,
+        key_start: usize,
+        loaded_at: Instant,
+    ) -> Self {
         Self {
             usage: Usage::new(hash(&read.ticket.request.lock[key_start..])),
             value,
             read,
+            generation,
             loaded_at,
             key_start: key_start as u32,
         }
@@ -97,15 +99,16 @@ impl<T> Store<T> {
         query(&entries.unwrap_or_else(PoisonError::into_inner).get(key)?.0)
     }
 
-    pub fn insert(&self, entry: Entry<T>) -> Option<Displaced<T>> {
+    pub fn insert(&self, entry: Entry<T>) -> Displaced<Entry<T>> {
         let (entry, mut queues) = (Arc::new(entry), self.queues.lock_unpoisoned());
         let replaced = self.take(&mut queues, entry.key(), |_| true);
-        let evicted = queues.insert(&entry);
-        if let Some(evicted) = &evicted {
+        let mut displaced = queues.insert(&entry);
+        displaced.others.extend(replaced);
+        if let Some(evicted) = &displaced.evicted {
             self.shard(evicted.key()).write().remove(evicted.key());
         }
         self.shard(entry.key()).write().insert(ByKey(entry));
-        replaced.map(Displaced::Replaced).or(evicted.map(Displaced::Evicted))
+        displaced
     }
 
     pub fn remove_if(

@@ -35,7 +35,7 @@
 //! | `user` | Acquirer | `begin_use`, also for a spare permit | A waiting ticket gains none |
 //! | | User | `move_to`, `move_to_background`, `end_use` | |
 //! | `deadline` | Acquirer | While its acquire still waits for something else: `set_deadline`, `clear_deadline` | |
-//! | | Acquirer, the watchdog, a release of the parent, or a batch renewal that finds the parent gone | `follow_parent`, if the ticket has a parent | |
+//! | | Acquirer, the watchdog, a release of the parent, or a batch renewal that finds the parent gone | `follow_parent`, if the ticket has a parent | A parent's deadline that has passed is final |
 //! | `is_contended` | Events, acquirer, renewer | On `on_contended`, or a grant or renewal that reports a waiter. Also on `on_disconnected`, and at the exit of a synchronous program | Never cleared |
 //! | `wanted_at` | The same | As above, but not on a disconnect, and not while the ticket is queued | Implies `is_contended`. Only `on_queued` clears it, if the ticket is then waiting |
 //! | `was_queued` | Acquirer | `on_queued` | Never cleared |
@@ -48,6 +48,7 @@
 //! | `not_held_at` | Renewer | `on_not_held` | Only rises |
 //! | `loss` | Whichever detects it first | `on_not_held`, `end`, `end_use`, `report_loss` | Never cleared |
 //! | `policy` | The creator | `set_policy`, before the first request. A ticket that may queue gets it only after its grant | Set once |
+//! | `background_parent` | User | `also_end_with`, after `move_to_background` | Set once |
 //! | `last_token` | Acquirer | `issue_token`, for each task that gets the hold | Only rises |
 //! | | A multi-lock | `on_token_raised`, on a pinned ticket | |
 //! | `permits` | User | `shrink_to`, on a pinned ticket, before a partial release | Only falls |
@@ -67,7 +68,7 @@ mod state;
 mod usage;
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -95,6 +96,7 @@ pub struct Ticket {
     pub sequence: u64,
     atomics: Atomics,
     policy: OnceLock<Policy>,
+    background_parent: OnceLock<Arc<Ticket>>,
     clock: Clock,
     state: Mutex<TicketState>,
     changed: Notify,
@@ -107,6 +109,7 @@ impl Ticket {
             request,
             sequence,
             policy: OnceLock::new(),
+            background_parent: OnceLock::new(),
             clock,
             changed: Notify::new(),
             state: Mutex::new(TicketState {

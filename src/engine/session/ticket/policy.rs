@@ -96,18 +96,28 @@ impl Ticket {
         self.parent().unwrap_or(self).request.lease
     }
 
-    /// Makes the hold end when its parent does, as far as that is renewed by now.
+    /// Gives a hold in the background a second parent, which does not limit the tasks that used it.
+    pub fn also_end_with(&self, parent: Arc<Self>) {
+        let _ = self.background_parent.set(parent);
+        self.follow_parent();
+    }
+
+    /// Makes the hold end when a parent does, as far as that is renewed by now.
     pub fn follow_parent(&self) {
-        let Some(parent) = self.parent() else {
+        let parents = [self.parent(), self.background_parent.get().map(|it| &**it)];
+        let ends = parents.into_iter().flatten().map(|it| it.state.lock_unpoisoned().held_until());
+        // `None` is the minimum.
+        let Some(parent_end) = ends.min() else {
             return;
         };
-        let parent_end = parent.state.lock_unpoisoned().held_until();
-        self.update_silently(|state, now| {
-            if state.user.is_some() && state.deadline.is_none_or(|deadline| now < deadline) {
+        let was_held = self.update_silently(|state, now| {
+            let is_held = state.deadline.is_none_or(|deadline| now < deadline);
+            if state.user.is_some() && is_held {
                 state.deadline = Some(parent_end.unwrap_or(now));
             }
+            is_held
         });
-        if parent_end.is_none() {
+        if was_held && parent_end.is_none() {
             EARLY_LOSSES.fetch_add(1, SeqCst);
             self.changed.notify_waiters();
         }

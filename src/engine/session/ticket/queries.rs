@@ -15,6 +15,8 @@ pub enum Standing {
     Valid,
     /// The connection was lost, so a renewal must decide.
     Unconfirmed,
+    /// A parent has ended. The hold is never trusted again, but is renewed until someone waits for it.
+    Lapsed,
     Invalid,
 }
 
@@ -77,8 +79,14 @@ impl Ticket {
 
     pub fn standing(&self) -> Standing {
         let state = self.state.lock_unpoisoned();
-        if state.is_contended || !state.is_held(self.now()) {
+        let now = self.now();
+        if state.is_contended {
             Standing::Invalid
+        } else if !state.is_held(now) {
+            match state.is_lapsed(now) {
+                true => Standing::Lapsed,
+                false => Standing::Invalid,
+            }
         } else if state.needs_revalidation {
             Standing::Unconfirmed
         } else {

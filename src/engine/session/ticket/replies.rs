@@ -85,7 +85,7 @@ impl Ticket {
             if grant.is_contended {
                 state.mark_wanted(now);
             }
-            if state.is_held(now)
+            if (state.is_held(now) || state.is_lapsed(now))
                 && let Phase::Held(lease) = &mut state.phase
             {
                 lease.expires_at = lease.expires_at.max(expiry(sent_at, grant.lease));

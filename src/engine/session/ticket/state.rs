@@ -150,6 +150,13 @@ impl TicketState {
         self.held_until().is_some_and(|end| now < end)
     }
 
+    /// Returns whether the backend still has a hold in the background, although a parent has ended.
+    pub fn is_lapsed(&self, now: Instant) -> bool {
+        self.is_background()
+            && !self.is_held(now)
+            && self.lease().is_some_and(|lease| now < lease.expires_at)
+    }
+
     pub fn held_until(&self) -> Option<Instant> {
         let expires_at = self.lease()?.expires_at;
         Some(self.deadline.map_or(expires_at, |deadline| deadline.min(expires_at)))
@@ -177,7 +184,7 @@ impl TicketState {
     /// Returns why a hold that is still in use has run out, if it has.
     pub fn undetected_loss(&self, now: Instant) -> Option<LossReason> {
         let lease = self.lease()?;
-        if self.user.is_none() || self.is_held(now) {
+        if self.user.is_none() || self.is_held(now) || self.is_lapsed(now) {
             None
         } else if self.deadline.is_some_and(|deadline| deadline < lease.expires_at) {
             Some(LossReason::MaxHold)
