@@ -1,5 +1,6 @@
 //! A bounded cache with a read/write lock per key.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,6 +162,83 @@ impl<T> Cache<T> {
         load: impl Future<Output = Result<T, E>>,
     ) -> Result<Arc<T>, E> {
         self.core.get(&self.options, key, load).await
+    }
+
+    /// Returns the values of `keys`, and calls `load` with those that are missing.
+    ///
+    /// Each key is looked up as by [`get_with`](Self::get_with), and shares its load with other
+    /// callers. `load` is usually called once. It is called again for keys that were being written.
+    ///
+    /// A key that `load` leaves out is absent from the result, and is not cached. To cache an
+    /// absence, use `Option` as the value. Entries that were not asked for are ignored. The values
+    /// are not a snapshot: each is at least as new as the last write before the call.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error of any key, as for [`get_with`](Self::get_with).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`get_with`](Self::get_with).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// async fn select_prices(items: Vec<String>) -> anyhow::Result<Vec<(String, u32)>> {
+    ///     // SELECT item, price FROM prices WHERE item = ANY($1)
+    ///     Ok(items.into_iter().map(|item| (item, 80)).collect())
+    /// }
+    ///
+    /// let prices = client.cache::<u32>("prices", 10_000);
+    /// let page = prices.get_many_with(["boots", "hats"], select_prices).await?;
+    /// assert_eq!(*page["hats"], 80);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "get_all", alias = "get_many", alias = "mget")]
+    pub fn get_many_with<E, Fut, Found>(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<str>>,
+        load: impl FnMut(Vec<String>) -> Fut,
+    ) -> impl Future<Output = Result<HashMap<String, Arc<T>>, LoadError<E>>>
+    where
+        T: Send + Sync + 'static,
+        E: Send + Sync + 'static,
+        Fut: Future<Output = Result<Found, E>> + Send + 'static,
+        Found: IntoIterator<Item = (String, T)>,
+    {
+        let keys = keys.into_iter().map(|key| key.as_ref().to_owned()).collect();
+        self.core.get_many_with(&self.options, keys, load)
+    }
+
+    /// Returns the value cached for `key`, without loading, waiting or sending a request.
+    ///
+    /// The value is as fresh as that of any lookup. `None` says nothing about the data: the key may
+    /// be loading or being written, or the client may be disconnected.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// let prices = client.cache::<u32>("prices", 10_000);
+    /// assert_eq!(prices.get_if_cached("boots"), None);
+    /// prices.get_with("boots", || async { anyhow::Ok(80) }).await?;
+    /// assert_eq!(prices.get_if_cached("boots").as_deref(), Some(&80));
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "get_if_present", alias = "peek")]
+    pub fn get_if_cached(&self, key: &str) -> Option<Arc<T>> {
+        let value = self.core.hit(&self.options, key);
+        if value.is_none() {
+            self.core.metrics.miss();
+        }
+        value
     }
 
     /// Returns the write lock of `key`. Change the data that its load reads within

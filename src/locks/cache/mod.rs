@@ -7,6 +7,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`lookup`] | `get` and `get_with` |
+//! | [`many`] | `get_many_with` |
 //! | [`miss`] | Leads or follows the load of a missing value |
 //! | [`access`] | Gets a leader its read lock, or revalidates the entry |
 //! | [`core`](self::core) | Serves hits, and adds and removes entries |
@@ -29,6 +30,7 @@ mod job;
 mod keyed;
 mod load;
 mod lookup;
+mod many;
 mod metrics;
 mod miss;
 mod patience;
