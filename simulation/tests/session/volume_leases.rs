@@ -1,7 +1,8 @@
 //! Keyed caches whose clients are cut off without noticing, so that only leases protect them.
 //!
-//! No read may be older than the last completed write, and a crashed reader must not block a writer
-//! for more than one lease. Each [`Bug`] breaks one rule of the protocol, and has to be detected.
+//! No read may be older than the last completed write or clearing. A crashed reader must not block a
+//! writer for more than its volume lease, nor another reader for a second. Each [`Bug`] breaks one
+//! rule of the protocol, and has to be detected.
 
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
@@ -17,11 +18,11 @@ use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::error::LockError;
 use crate::locks::{Cache, LoadError};
 use crate::node::Node;
-use crate::protocol::timing::COVERED_LEASE;
-use crate::protocol::volume;
+use crate::protocol::timing::{CACHE_LEASE, COVERED_LEASE};
 use crate::protocol::{
     Backend, Capabilities, Grant, Kind, LockInfo, Operation, Reply, Request, Result,
 };
+use crate::protocol::{generation, volume};
 use crate::{MILLI, SECOND, one_in, pick, transport, up_to};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -34,6 +35,10 @@ enum Bug {
     WriterIgnoresVolumeLease,
     ReaderIgnoresVolumeLease,
     EntriesAreNotRenewed,
+    /// A lapsed entry is reused although a writer has revoked its hold.
+    RevocationGoesUnnoticed,
+    ReaderDoesNotHoldGeneration,
+    WriterNeverStepsAside,
     /// As in the released versions. That is safe, but slow.
     WriterNeverRevokes,
 }
@@ -62,10 +67,19 @@ impl Backend for Faulty {
             }
             (Some(Bug::ReaderIgnoresVolumeLease), Operation::Renew) => is_volume,
             (Some(Bug::EntriesAreNotRenewed), Operation::Renew) => request.lease == COVERED_LEASE,
+            (Some(Bug::ReaderDoesNotHoldGeneration), Operation::TryAcquire | Operation::Renew) => {
+                request.lock.starts_with(generation::PREFIX)
+            }
             _ => false,
         };
         if !is_faked {
-            return self.inner.call(operation, request).await;
+            let reply = self.inner.call(operation, request).await;
+            let hides_revocation = self.bug == Some(Bug::RevocationGoesUnnoticed)
+                && operation == Operation::Renew
+                && request.lease == COVERED_LEASE;
+            if !(hides_revocation && reply == Ok(Reply::NotHeld)) {
+                return reply;
+            }
         }
         Ok(Reply::Granted(Grant {
             token: 1,
@@ -81,6 +95,7 @@ impl Backend for Faulty {
     async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
         match self.bug {
             Some(Bug::WriterNeverRevokes) => Ok(None),
+            Some(Bug::WriterNeverStepsAside) if name.starts_with(volume::PREFIX) => Ok(None),
             _ => self.inner.inspect_one(name).await,
         }
     }
@@ -90,19 +105,26 @@ impl Backend for Faulty {
 struct Process {
     id: String,
     cache: Cache<u64>,
-    /// The number of completed writes of each key, which serves as its value.
-    versions: Arc<Mutex<BTreeMap<&'static str, u64>>>,
+    rows: Arc<Mutex<BTreeMap<&'static str, Row>>>,
+}
+
+/// The number of a key's changes, which serves as its value.
+#[derive(Clone, Copy, Default)]
+struct Row {
+    committed: u64,
+    /// The latest change that every lookup must see.
+    completed: u64,
 }
 
 impl Process {
-    fn version(&self, key: &'static str) -> u64 {
-        *self.versions.lock().unwrap().entry(key).or_default()
+    fn row(&self, key: &'static str) -> Row {
+        *self.rows.lock().unwrap().entry(key).or_default()
     }
 
     async fn read(&self, key: &'static str) {
-        let expected = self.version(key);
+        let expected = self.row(key).completed;
         let load = || {
-            let value = self.version(key);
+            let value = self.row(key).committed;
             async move {
                 sleep(up_to(pick(&[1, 20, 2000]) * MILLI)).await;
                 if one_in(10) { Err(()) } else { Ok(value) }
@@ -124,10 +146,45 @@ impl Process {
         };
         sleep(up_to(20 * MILLI)).await;
         if guard.is_held() {
-            let mut versions = self.versions.lock().unwrap();
-            keys.iter().for_each(|key| *versions.entry(key).or_default() += 1);
+            keys.iter().for_each(|key| self.complete(key, self.commit(key)));
         }
         true
+    }
+
+    /// Changes a key without its lock. The change counts once every cache has been cleared.
+    async fn import(&self, key: &'static str) {
+        let version = self.commit(key);
+        if let Ok(Ok(())) = timeout(20 * SECOND, self.cache.clear_everywhere()).await {
+            self.complete(key, version);
+        }
+    }
+
+    fn commit(&self, key: &'static str) -> u64 {
+        let mut rows = self.rows.lock().unwrap();
+        let row = rows.entry(key).or_default();
+        row.committed += 1;
+        row.committed
+    }
+
+    fn complete(&self, key: &'static str, version: u64) {
+        let mut rows = self.rows.lock().unwrap();
+        let row = rows.entry(key).or_default();
+        row.completed = row.completed.max(version);
+    }
+
+    /// Returns the longest that a lookup has taken until `is_done`.
+    async fn slowest_lookup(&self, key: &'static str, is_done: impl Fn() -> bool) -> Duration {
+        let mut slowest = Duration::ZERO;
+        while !is_done() {
+            let started = Instant::now();
+            self.cache
+                .get(key, async { Ok::<_, LockError>(self.row(key).committed) })
+                .await
+                .unwrap();
+            slowest = slowest.max(started.elapsed());
+            sleep(50 * MILLI).await;
+        }
+        slowest
     }
 
     async fn keep_reading(self, until: Instant) {
@@ -143,7 +200,11 @@ impl Process {
             let first = fastrand::usize(..KEYS.len());
             let last = if one_in(4) { KEYS.len() - 1 } else { first };
             let limit = up_to(pick(&[1, 20]) * SECOND);
-            self.write(&KEYS[first..=last], limit).await;
+            if one_in(6) {
+                self.import(KEYS[first]).await;
+            } else {
+                self.write(&KEYS[first..=last], limit).await;
+            }
         }
     }
 }
@@ -152,8 +213,9 @@ impl Process {
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn run(seed: u64, bug: Option<Bug>) {
     fastrand::seed(seed);
-    let (node, versions) = (Node::new(LOCK_SCRIPT), Arc::default());
-    let lease = pick(&[2, 6]) * SECOND;
+    let (node, rows) = (Node::new(LOCK_SCRIPT), Arc::default());
+    let lease = pick(&[2, 6, 30]) * SECOND;
+    let volume_lease = lease.min(CACHE_LEASE);
     let start = |id: &str, bug| {
         let mut handle = transport::open(&node, id);
         handle.backend = Arc::new(Faulty {
@@ -169,13 +231,13 @@ async fn run(seed: u64, bug: Option<Bug>) {
         Process {
             id: id.to_owned(),
             cache: Cache::new(table, "c".to_owned(), KEYS.len() - 1),
-            versions: Arc::clone(&versions),
+            rows: Arc::clone(&rows),
         }
     };
     let released = start("released", bug.or(Some(Bug::WriterNeverRevokes)));
     let processes = [start("one", bug), start("other", bug), released];
 
-    let until = Instant::now() + 8 * lease;
+    let until = Instant::now() + 8 * volume_lease;
     let mut tasks = tokio::task::JoinSet::new();
     for process in &processes {
         tasks.spawn(process.clone().keep_reading(until));
@@ -183,7 +245,7 @@ async fn run(seed: u64, bug: Option<Bug>) {
         tasks.spawn(process.clone().keep_writing(until));
     }
     while Instant::now() < until {
-        node.break_one_connection(up_to(3 * lease)).await;
+        node.break_one_connection(up_to(3 * volume_lease)).await;
     }
     tasks.join_all().await;
 
@@ -199,12 +261,25 @@ async fn run(seed: u64, bug: Option<Bug>) {
         sleep(COVERED_LEASE).await;
     }
     node.cut_off(&reader.id);
-    if one_in(3) {
+    let is_behind_released = one_in(3);
+    if is_behind_released {
         let released = released.clone();
         tokio::spawn(async move { released.write(&[key], COVERED_LEASE).await });
         sleep(100 * MILLI).await;
     }
-    let is_written = writer.write(&[key], lease + CHECK_ALLOWANCE).await;
+    let write = {
+        let writer = writer.clone();
+        tokio::spawn(async move { writer.write(&[key], volume_lease + CHECK_ALLOWANCE).await })
+    };
+    // A released writer stays in the queue, and so stalls the lookups.
+    if !is_behind_released && bug != Some(Bug::WriterNeverRevokes) {
+        let slowest = released.slowest_lookup(key, || write.is_finished()).await;
+        assert!(
+            slowest < SECOND,
+            "a crashed reader stalled a lookup for {slowest:?}"
+        );
+    }
+    let is_written = write.await.unwrap();
     reader.read(key).await;
     assert!(is_written, "a crashed reader blocked a writer");
 }
@@ -216,6 +291,35 @@ fn caches_stay_fresh_and_writers_proceed() {
         println!("LOCKWRIGHT_SEED={seed}");
         run(seed, None);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_of_many_cached_keys_waits_for_them_together() {
+    let node = Node::new(LOCK_SCRIPT);
+    node.heal();
+    let [reader, writer] = ["reader", "writer"].map(|id| {
+        let config = SessionConfig {
+            client_id: id.to_owned(),
+            lease: 30 * SECOND,
+            unavailable_after: 3 * SECOND,
+        };
+        let session = Session::start(transport::open(&node, id), config);
+        Cache::new(
+            LockTable::new(session, IdlePolicy::Release),
+            "c".to_owned(),
+            200,
+        )
+    });
+    let mut times = Vec::new();
+    for count in [2, 200] {
+        let keys: Vec<_> = (0..count).map(|key| format!("{count}-{key}")).collect();
+        let load = async |keys: Vec<String>| Ok::<_, ()>(keys.into_iter().map(|key| (key, 0)));
+        reader.get_many_with(&keys, load).await.unwrap();
+        let started = Instant::now();
+        let _guard = writer.write_all(&keys).await.unwrap();
+        times.push(started.elapsed());
+    }
+    assert!(times[1] < 10 * times[0], "{times:?}");
 }
 
 #[track_caller]
@@ -243,6 +347,21 @@ fn detects_a_reader_that_outlives_its_volume_lease() {
 #[test]
 fn detects_entries_that_are_never_renewed() {
     assert_detected(Bug::EntriesAreNotRenewed, "stale read");
+}
+
+#[test]
+fn detects_the_reuse_of_a_revoked_entry() {
+    assert_detected(Bug::RevocationGoesUnnoticed, "stale read");
+}
+
+#[test]
+fn detects_a_reader_that_cannot_be_cleared() {
+    assert_detected(Bug::ReaderDoesNotHoldGeneration, "stale read");
+}
+
+#[test]
+fn detects_a_writer_that_stays_in_the_queue() {
+    assert_detected(Bug::WriterNeverStepsAside, "stalled a lookup");
 }
 
 #[test]

@@ -133,6 +133,7 @@ impl Caller {
                 join_all(branches).map(drop).boxed()
             }
             Action::Invalidate(key) => async { self.invalidate(key) }.boxed(),
+            Action::Import => self.import().boxed(),
             Action::DropCache => async { self.world.drop_caches(self.client) }.boxed(),
             Action::Fault(fault) => self.fault(fault, body).boxed(),
         }

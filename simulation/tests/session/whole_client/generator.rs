@@ -33,8 +33,7 @@ pub fn generate() -> Program {
     fastrand::shuffle(&mut tasks);
     Program {
         lease: pick(&[6, 30, 30]) * SECOND,
-        // With these, the order in which a cache drops its entries does not depend on hashing.
-        cache_capacity: pick(&[1, 64, 64]),
+        cache_capacity: pick(&[1, 2, 64, 64]),
         keeps_free: one_in(8),
         tasks,
     }
@@ -57,7 +56,7 @@ impl Generator {
             return sleep();
         }
         let body = || self.steps(2, depth - 1);
-        match fastrand::u8(..24) {
+        match fastrand::u8(..25) {
             0..3 => sleep(),
             3..9 => Step::new(Action::Lock(self.lock()), body()),
             9..12 => write(pick(&self.keys), body()),
@@ -69,6 +68,7 @@ impl Generator {
             22 if one_in(2) => self.delegate(body()),
             22 if one_in(2) => self.cross_writes(),
             22 => self.escaped_reader(),
+            23 => self.import(),
             _ if one_in(2) => Step::new(Action::Invalidate(pick(&self.keys)), []),
             _ => Step::new(Action::DropCache, []),
         }
@@ -96,6 +96,17 @@ impl Generator {
             anywhere(write(keys[index], vec![sleep_for(20), lookup]))
         });
         Step::new(Action::Join, Vec::from_iter(writes))
+    }
+
+    /// A cache is cleared while it has a value or loads one.
+    fn import(&self) -> Step {
+        let key = pick(&self.keys);
+        let import = anywhere(Step::new(Action::Import, []));
+        let racing = [
+            self.look_up(key, self.steps(1, 0)),
+            in_order([sleep_for(30), import, self.look_up(key, [])]),
+        ];
+        in_order([Step::new(Action::Join, racing), self.look_up(key, [])])
     }
 
     /// A guard outlives the load that it re-entered, and then its cache.
@@ -183,7 +194,13 @@ impl Generator {
     fn lookup(&self, key: &'static str) -> Lookup {
         Lookup {
             key,
-            form: pick(&[Form::Get, Form::GetWith, Form::GetWith, Form::Single]),
+            form: match fastrand::u8(..11) {
+                0..2 => Form::Get,
+                2..6 => Form::GetWith,
+                6..8 => Form::Single,
+                8..10 => Form::Many(fastrand::usize(1..KEYS.len())),
+                _ => Form::IfCached,
+            },
             read_through_after: one_in(4).then(|| duration(&[100, 1000])),
         }
     }

@@ -1,9 +1,11 @@
 //! The steps that use a cache.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::caller::{Caller, OnDrop};
@@ -27,12 +29,20 @@ struct Wait {
     has_ended: Arc<AtomicBool>,
 }
 
+fn key_of(name: &str) -> &str {
+    &name["c:".len()..]
+}
+
 impl Caller {
     pub async fn look_up(&self, lookup: Lookup, body: Vec<Step>) {
-        let (name, key) = (lookup.key, &lookup.key["c:".len()..]);
+        let (name, key) = (lookup.key, key_of(lookup.key));
         self.event("looks up", name);
         let wait = Wait::new(self.clone(), lookup);
-        let expected = self.world.observer().row(name).visible;
+        let expected = |name| match (self.world.observer().row(name), lookup.form) {
+            (row, Form::Single) => (name, row.visible),
+            (row, _) => (name, row.visible.max(row.imported)),
+        };
+        let expected: Vec<_> = lookup.keys().into_iter().map(expected).collect();
         let caches = self.process().caches.lock().unwrap().clone();
         let mut keyed = caches.keyed;
         let mut single = caches.single[KEYS.iter().position(|it| *it == name).unwrap()].clone();
@@ -40,39 +50,79 @@ impl Caller {
             keyed = keyed.read_through_after(limit);
             single = single.read_through_after(limit);
         }
-        let load = || wait.clone().load(body);
+        // The body runs only in the first load.
+        let mut body = Some(body);
+        let mut load_all = |keys| wait.clone().load(keys, body.take().unwrap_or_default());
+        let mut load = || load_all(vec![key.to_owned()]).map_ok(|rows| rows[0].1);
+        let only = |value| HashMap::from([(key.to_owned(), value)]);
         let unshared = |error| match error {
             LoadError::Load(error) => Arc::unwrap_or_clone(error),
             LoadError::Lock(error) => error,
         };
         let result = match lookup.form {
-            Form::Get => keyed.get(key, load()).await,
-            Form::GetWith => keyed.get_with(key, load).await.map_err(unshared),
-            Form::Single => single.get_with(load).await.map_err(unshared),
+            Form::Get => keyed.get(key, load()).await.map(only),
+            Form::GetWith => keyed.get_with(key, load).await.map(only).map_err(unshared),
+            Form::Single => single.get_with(load).await.map(only).map_err(unshared),
+            Form::Many(_) => {
+                let keys = lookup.keys().into_iter().map(key_of);
+                keyed.get_many_with(keys, load_all).await.map_err(unshared)
+            }
+            Form::IfCached => match keyed.get_if_cached(key) {
+                Some(value) => Ok(only(value)),
+                None => return,
+            },
         };
         wait.end();
-        match result {
-            Ok(value) => {
-                self.event("has the value of", name);
-                let detail = || format!("{name} is {value} after the write of {expected}");
-                self.check(Property::Freshness, *value >= expected, detail);
-            }
-            Err(error) => self.on_error(name, &error),
+        let values = match result {
+            Ok(values) => values,
+            Err(error) => return self.on_error(name, &error),
+        };
+        for (name, expected) in expected {
+            self.event("has the value of", name);
+            let value = *values[key_of(name)];
+            let detail = || format!("{name} is {value} after the write of {expected}");
+            self.check(Property::Freshness, value >= expected, detail);
+        }
+    }
+
+    pub async fn import(&self) {
+        self.event("imports", "");
+        let values = KEYS.map(|name| {
+            let mut observer = self.world.observer();
+            observer.row(name).value += 1;
+            observer.row(name).value
+        });
+        let cache = self.process().caches.lock().unwrap().keyed.clone();
+        if let Err(error) = cache.clear_everywhere().await {
+            return self.on_error("c", &error);
+        }
+        self.event("has cleared", "c");
+        let mut observer = self.world.observer();
+        for (name, value) in KEYS.into_iter().zip(values) {
+            let row = observer.row(name);
+            row.imported = row.imported.max(value);
         }
     }
 
     pub fn invalidate(&self, name: &str) {
         let caches = self.process().caches.lock().unwrap();
-        caches.keyed.invalidate(&name["c:".len()..]);
+        caches.keyed.invalidate(key_of(name));
     }
+}
+
+/// Returns the activity of the locks and of the loads on all keys of a lookup.
+fn activity(caller: &Caller, lookup: Lookup) -> (Activity, Activity) {
+    let (mut observer, mut total) = (caller.world.observer(), <(Activity, Activity)>::default());
+    for name in lookup.keys() {
+        let row = observer.row(name);
+        total = (total.0 + row.locks, total.1 + row.loads);
+    }
+    total
 }
 
 impl Wait {
     fn new(caller: Caller, lookup: Lookup) -> Self {
-        let mut observer = caller.world.observer();
-        let row = observer.row(lookup.key);
-        let (locks, loads) = (row.locks, row.loads);
-        drop(observer);
+        let (locks, loads) = activity(&caller, lookup);
         Self {
             caller,
             lookup,
@@ -83,45 +133,54 @@ impl Wait {
         }
     }
 
-    async fn load(self, body: Vec<Step>) -> Result<u64, LockError> {
+    async fn load(
+        self,
+        keys: Vec<String>,
+        body: Vec<Step>,
+    ) -> Result<Vec<(String, u64)>, LockError> {
         self.end();
-        let (world, name) = (self.caller.world.clone(), self.lookup.key);
-        self.caller.event("loads", name);
-        if self.lookup.read_through_after.is_none() {
-            let kind = Kind::Read;
+        let world = self.caller.world.clone();
+        let is_missing = |name: &&str| keys.iter().any(|key| key == key_of(name));
+        let names: Vec<_> = KEYS.into_iter().filter(is_missing).collect();
+        let mut rows = Vec::new();
+        for &name in &names {
+            self.caller.event("loads", name);
             let mut observer = world.observer();
-            observer.check_exclusion(Target { name, kind }, &self.caller.lineage);
+            if self.lookup.read_through_after.is_none() {
+                let kind = Kind::Read;
+                observer.check_exclusion(Target { name, kind }, &self.caller.lineage);
+            }
+            observer.row(name).loads.started += 1;
+            rows.push((key_of(name).to_owned(), observer.row(name).value));
         }
-        let value = world.observer().row(name).value;
-        world.observer().row(name).loads.started += 1;
-        let _activity = OnDrop(|| world.observer().row(name).loads.ended += 1);
+        let _activity =
+            OnDrop(|| names.iter().for_each(|name| world.observer().row(name).loads.ended += 1));
         self.caller.run(body).await;
-        Ok(value)
+        Ok(rows)
     }
 
     /// Checks the length of the wait, if nothing that the program did explains a long one.
     fn end(&self) {
-        let (world, Lookup { key, .. }) = (&self.caller.world, self.lookup);
+        let (world, keys) = (&self.caller.world, self.lookup.keys());
         if self.has_ended.swap(true, Relaxed) || matches!(world.fault, Some(Fault::Pause(_))) {
             return;
         }
-        let mut observer = world.observer();
-        let row = observer.row(key);
-        let is_reentry = self.caller.locks.iter().any(|lock| lock.name == key)
+        let (locks, loads) = activity(&self.caller, self.lookup);
+        let is_reentry = self.caller.locks.iter().any(|lock| keys.contains(&lock.name))
             || !self.caller.lineage.owners.is_empty();
         let is_backend_healthy = matches!(
             world.fault,
             None | Some(Fault::Hang | Fault::DropAfter(_) | Fault::ParkAfter(_))
         );
         let limit = match self.lookup.read_through_after {
-            _ if !row.loads.was_idle_since(self.loads) => return,
+            _ if !loads.was_idle_since(self.loads) => return,
             // The lookup may first wait for a stalled one.
             Some(limit) if !is_reentry => limit + PROMPT,
-            _ if is_backend_healthy && row.locks.was_idle_since(self.locks) => PROMPT,
+            _ if is_backend_healthy && locks.was_idle_since(self.locks) => PROMPT,
             _ => return,
         };
         let waited = self.started.elapsed();
         let detail = || format!("{:?} waited {waited:?}", self.lookup);
-        observer.check(Property::LookupIsPrompt, waited <= limit, detail);
+        self.caller.check(Property::LookupIsPrompt, waited <= limit, detail);
     }
 }

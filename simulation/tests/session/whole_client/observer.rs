@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Add;
 
 use tokio::time::Instant;
 
@@ -54,6 +55,8 @@ pub struct Row {
     pub value: u64,
     /// The latest value that was committed under the write lock, which every lookup must see.
     pub visible: u64,
+    /// The latest value before a `clear_everywhere` that has returned, which a keyed cache must see.
+    pub imported: u64,
     /// The explicit acquires, holds and loads, behind which a lookup may have to wait.
     pub locks: Activity,
     pub loads: Activity,
@@ -74,6 +77,17 @@ pub struct Observer {
     pub violation: Option<Violation>,
     /// Covers every event and its time, to show that a seed replays exactly.
     pub fingerprint: DefaultHasher,
+}
+
+impl Add for Activity {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            started: self.started + other.started,
+            ended: self.ended + other.ended,
+        }
+    }
 }
 
 impl Activity {

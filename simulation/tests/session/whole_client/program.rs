@@ -56,6 +56,8 @@ pub enum Action {
     /// Runs the steps of the body concurrently.
     Join,
     Invalidate(&'static str),
+    /// Changes every row without a lock, and then clears the keyed cache everywhere.
+    Import,
     /// Replaces the client's cache with a new one.
     DropCache,
     Fault(Fault),
@@ -101,6 +103,9 @@ pub enum Form {
     GetWith,
     /// `RwLock::cached`.
     Single,
+    /// `get_many_with`, for the key and this many of those that follow it.
+    Many(usize),
+    IfCached,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -135,6 +140,17 @@ impl Step {
             Action::Fault(fault) => Some(fault),
             _ => None,
         }
+    }
+}
+
+impl Lookup {
+    pub fn keys(&self) -> Vec<&'static str> {
+        let further = match self.form {
+            Form::Many(further) => further,
+            _ => 0,
+        };
+        let keys = KEYS.into_iter().cycle().skip_while(|key| *key != self.key);
+        keys.take(1 + further).collect()
     }
 }
 

@@ -70,7 +70,7 @@ fn progress_bound(program: &Program, fault: Option<Fault>) -> Duration {
     fn own_time(steps: &[Step]) -> Duration {
         let of_step = |step: &Step| match step.action {
             Action::Sleep(length) => length,
-            Action::Lookup(_) => GIVES_WAY_AFTER,
+            Action::Lookup(lookup) => GIVES_WAY_AFTER * lookup.keys().len() as u32,
             Action::Lock(_) | Action::Once { .. } => IMPOSED_LIMIT + AFTERLIFE,
             Action::Fault(Fault::Pause(length) | Fault::Partition(length)) => length,
             _ => Duration::ZERO,
