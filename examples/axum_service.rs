@@ -33,6 +33,9 @@ mod support;
 /// Bounds the wait for a contended lock, so that requests cannot pile up.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// If an instance dies during a write, nobody can read that price until this lease ends.
+const WRITE_LEASE: Duration = Duration::from_secs(6);
+
 #[derive(Clone)]
 struct App {
     client: Client,
@@ -116,7 +119,7 @@ async fn set_price(
     Path(item): Path<String>,
     Json(price): Json<u64>,
 ) -> ApiResult<Json<u64>> {
-    let lock = app.prices.write(&item).timeout(ACQUIRE_TIMEOUT);
+    let lock = app.prices.write(&item).lease(WRITE_LEASE).timeout(ACQUIRE_TIMEOUT);
     // axum drops this handler if its client disconnects, but the lock must outlast the write.
     lock.call_to_completion(|held| async move { app.store(&held, price).await })
         .await

@@ -15,6 +15,7 @@ use crate::support::server::{Server, signal};
 use crate::support::time::with_timeout;
 use crate::{Result, command};
 
+mod crashes;
 #[cfg(feature = "postgres")]
 mod fleet;
 
