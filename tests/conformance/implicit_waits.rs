@@ -64,6 +64,67 @@ async fn load_gives_way_after_a_sixth_of_the_lease() -> Result {
     Ok(())
 }
 
+/// Each load is slow enough for the writer to step aside, and another one starts meanwhile.
+#[tokio::test(start_paused = true)]
+async fn writer_steps_aside_only_twice() -> Result {
+    let (_, client, other) = setup().await;
+    let loads = (0..30).map(async |index| {
+        sleep(index * 500 * MILLI).await;
+        get(&client.cache("c", 1), "a", 1, 1200 * MILLI).await
+    });
+    let write = sleep(MILLI).then(|()| timed(other.rw_lock("c:a").write().lock().map(drop)));
+    let (_, ((), waited)) = tokio::join!(futures_util::future::join_all(loads), write);
+    assert!((2..=4).contains(&waited), "{waited} s");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn writer_that_has_stepped_aside_returns_before_its_timeout() -> Result {
+    for load_millis in [450, 850] {
+        let (cache, _, other) = setup().await;
+        let write = other.rw_lock("c:a").write().timeout((load_millis + 100) * MILLI);
+        let write = sleep(MILLI).then(|()| write.lock());
+        let (_, guard) = tokio::join!(get(&cache, "a", 1, load_millis * MILLI), write);
+        guard?.unlock().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn page_reads_through_once_for_all_its_keys() -> Result {
+    let (cache, _, other) = setup().await;
+    let _guard = other.cache::<u32>("c", 1).write_all(["a", "b", "c"]).await?;
+    let (cache, mut queries) = (cache.read_through_after(SECOND), 0);
+    let page = cache.get_many_with(["a", "b", "c"], |keys| {
+        queries += 1;
+        ready(anyhow::Ok(keys.into_iter().map(|key| (key, 1))))
+    });
+    let (page, waited) = timed(page).await;
+    assert_eq!(
+        (page?.len(), waited, queries, cache.entry_count()),
+        (3, 1, 1, 0)
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookup_errors_name_their_lock_and_show_their_causes() -> Result {
+    let (cache, client, _) = setup().await;
+    let cause = anyhow::anyhow!("connection reset").context("select price");
+    let failed = cache.get_with("a", || ready(Err(cause))).await.unwrap_err();
+    assert!(!failed.is_retryable());
+    assert_eq!(
+        format!("{:#}", anyhow::Error::new(failed)),
+        "select price: connection reset"
+    );
+
+    client.faults()?.start_outage();
+    let unavailable = get(&cache, "boots", 1, MILLI).await.unwrap_err();
+    assert!(unavailable.is_retryable());
+    assert!(unavailable.to_string().contains("c:boots"), "{unavailable}");
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn parked_load_gives_way_to_a_writer() -> Result {
     let (cache, _, other) = setup().await;
@@ -76,7 +137,7 @@ async fn parked_load_gives_way_to_a_writer() -> Result {
 }
 
 #[tokio::test(start_paused = true)]
-async fn parked_reentry_into_a_load_ends_after_one_lease() -> Result {
+async fn parked_reentry_into_a_load_ends_with_the_caches_lease() -> Result {
     let (cache, client, other) = setup().await;
     let owner = Owner::new();
     let mut parked = Box::pin(owner.scope(client.rw_lock("c:a").read()));
@@ -86,7 +147,7 @@ async fn parked_reentry_into_a_load_ends_after_one_lease() -> Result {
         1,
         "the owner waits for its loan"
     );
-    assert_eq!(timed(other.lock("c:a").lock().map(drop)).await.1, 30);
+    assert_eq!(timed(other.lock("c:a").lock().map(drop)).await.1, 6);
     Ok(())
 }
 

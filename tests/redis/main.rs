@@ -19,6 +19,7 @@ mod support;
 
 mod advice;
 mod batching;
+mod cache_fleet;
 mod cached;
 mod cancellation;
 mod cluster;

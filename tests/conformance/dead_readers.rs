@@ -1,0 +1,101 @@
+//! A process that has cached a key stops, and another one writes that key.
+
+use std::future::ready;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use lockwright::{Cache, Cached, Client};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::harness::Backend;
+use crate::support::time::with_timeout;
+use crate::{MILLI, Result, SECOND};
+
+/// A process that has cached `c:a`, `c:b` and `single`, and whose tasks no longer run.
+struct Frozen {
+    cache: Cache<u32>,
+    _single: Cached<u32>,
+    resume: mpsc::Sender<()>,
+    _exit: oneshot::Sender<()>,
+}
+
+impl Frozen {
+    async fn start(backend: &Backend, lease: Option<Duration>) -> Result<Self> {
+        let (url, (report, started)) = (backend.url(), oneshot::channel());
+        let ((resume, must_resume), (_exit, must_exit)) = (mpsc::channel(), oneshot::channel());
+        std::thread::spawn(move || {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            let runtime = builder.enable_all().build().unwrap();
+            let _ = report.send(runtime.block_on(async {
+                let client = Client::connect(url).await?;
+                let (mut cache, _single) =
+                    (client.cache("c", 8), client.rw_lock("single").cached());
+                if let Some(lease) = lease {
+                    cache = cache.lease(lease);
+                }
+                get(&cache, "a", 1).await?;
+                get(&cache, "b", 1).await?;
+                _single.get(ready(anyhow::Ok(1))).await?;
+                anyhow::Ok(Self {
+                    cache,
+                    _single,
+                    resume,
+                    _exit,
+                })
+            }));
+            if must_resume.recv().is_ok() {
+                let _ = runtime.block_on(must_exit);
+            }
+        });
+        started.await?
+    }
+}
+
+async fn get(cache: &Cache<u32>, key: &str, value: u32) -> Result<u32> {
+    Ok(*cache.get(key, ready(anyhow::Ok(value))).await?)
+}
+
+pub async fn lookups_go_on_while_a_write_waits_for_a_dead_reader(backend: &Backend) -> Result {
+    // Long enough that no lease ends during the test. The other backends have the client's 30 s.
+    let probe = backend.client().await;
+    let has_own_leases = probe.lock("probe").lease(60 * SECOND).try_lock().await.is_ok();
+    // Its timers would advance a paused clock while the other thread starts.
+    probe.close().await;
+    let _frozen = Frozen::start(backend, has_own_leases.then_some(60 * SECOND)).await?;
+    let [writer, reader] = backend.clients().await;
+    let (cache, writes) = (reader.cache("c", 8), writer.cache::<u32>("c", 8));
+    for (key, lock) in [
+        ("a", writes.write("a")),
+        ("0", writes.write_all(["0", "b"])),
+    ] {
+        get(&cache, key, 1).await?;
+        let write = tokio::spawn(lock.lock());
+        // The entry is dropped when the writer queues, and cached again once it has stepped aside.
+        with_timeout("a reload", async {
+            while get(&cache, key, 2).await? == 1 {
+                sleep(10 * MILLI).await;
+            }
+            anyhow::Ok(())
+        })
+        .await?;
+        assert!(!write.is_finished());
+    }
+    Ok(())
+}
+
+pub async fn entries_outlast_a_pause_unless_they_are_written(backend: &Backend) -> Result {
+    let frozen = Frozen::start(backend, Some(3 * SECOND)).await?;
+    let writes = backend.client().await.cache::<u32>("c", 8);
+    with_timeout("the write", writes.write("a").lock()).await?.unlock().await?;
+    assert_eq!(frozen.cache.get_if_cached("b"), None);
+
+    frozen.resume.send(())?;
+    // On a thread of its own, because the frozen client does not use this runtime's clock.
+    let cache = frozen.cache.clone();
+    let lookups =
+        async move { anyhow::Ok([get(&cache, "a", 2).await?, get(&cache, "b", 2).await?]) };
+    let values = tokio::task::spawn_blocking(|| lockwright::block_on(lookups)).await??;
+    assert_eq!(values, [2, 1]);
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! What a cache costs the server, and what it keeps through restarts and failovers.
+
+use std::future::ready;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use lockwright::{Cache, Client, LockError};
+use tokio::time::sleep;
+
+use crate::harness::{command, connect};
+use crate::support::sentinel::Sentinel;
+use crate::support::server::Server;
+use crate::support::time::with_timeout;
+use crate::{MILLI, Result, SECOND};
+
+/// Looks up the keys `0..count`, and returns how many of them were loaded by each query.
+async fn page(cache: &Cache<u64>, count: usize) -> Result<Vec<usize>> {
+    let mut queries = Vec::new();
+    let page = cache.get_many_with((0..count).map(|key| key.to_string()), |keys| {
+        queries.push(keys.len());
+        ready(anyhow::Ok(keys.into_iter().map(|key| (key, 1))))
+    });
+    assert_eq!(page.await?.len(), count);
+    Ok(queries)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn cold_page_takes_few_script_calls() -> Result {
+    let server = Server::start();
+    // A long lease keeps periodic renewals out of the count.
+    let reader = connect(server.url() + "?lease=5m").await;
+    let (cache, before) = (reader.cache("c", 1000), server.script_calls());
+    assert_eq!(page(&cache, 100).await?, [100]);
+    let calls = server.script_calls() - before;
+    assert!(calls <= 12, "{calls} script calls for the page");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn restart_that_outlasts_the_lease_reloads_only_what_was_written() -> Result {
+    let mut server = Server::start();
+    let cache = connect(server.url()).await.cache("c", 100).lease(3 * SECOND);
+    assert_eq!(page(&cache, 50).await?, [50]);
+    command(&server, "SAVE");
+    server.kill();
+    sleep(4 * SECOND).await;
+    assert_eq!(cache.get_if_cached("0"), None);
+    server.restart();
+    connect(server.url()).await.rw_lock("c:7").write().await?.unlock().await?;
+    assert_eq!(page(&cache, 50).await?, [1]);
+    assert!(page(&cache, 50).await?.is_empty());
+    Ok(())
+}
+
+/// Each client has a Sentinel of its own, and the writer's has not yet heard of the failover.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn write_on_a_former_primary_is_repeated_on_the_new_one() -> Result {
+    let (mut old, new) = (Server::start(), Server::start());
+    let monitor = |server: &Server| Sentinel::start(&format!("127.0.0.1 {}", server.port()), "");
+    let url = |it: &Sentinel| format!("redis-sentinel://127.0.0.1:{}/main", it.port());
+    let (lagging, current) = (monitor(&old), monitor(&new));
+    let (writer, reader) = (connect(url(&lagging)).await, connect(url(&current)).await);
+    let (cache, row) = (reader.cache("c", 8), AtomicU64::new(1));
+    let get = async |key| *cache.get(key, async { anyhow::Ok(row.load(SeqCst)) }).await.unwrap();
+    assert_eq!((get("a").await, get("untouched").await), (1, 1));
+    let _unrelated = reader.rw_lock("report").read().await?;
+    writer.rw_lock("report").write().await?.unlock().await?;
+    let write = async |_| anyhow::Ok(row.swap(2, SeqCst));
+    writer.cache::<u64>("c", 1).write("a").call(write).await?;
+    assert_eq!(get("a").await, 1);
+
+    let (mut admin, port) = (lagging.connection(), new.port().to_string());
+    admin.ok(&["SENTINEL", "REMOVE", "main"]);
+    admin.ok(&["SENTINEL", "MONITOR", "main", "127.0.0.1", &port, "2"]);
+    old.kill();
+    with_timeout("the new value", async {
+        while get("a").await == 1 {
+            sleep(10 * MILLI).await;
+        }
+    })
+    .await;
+    assert_eq!(get("untouched").await, 1);
+    // The application's own reader does not keep the repeated write in the queue.
+    let _guard = with_timeout("a second reader", writer.rw_lock("report").read().lock()).await?;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn acl_for_the_keys_alone_still_allows_caching() -> Result {
+    let server = Server::start();
+    command(
+        &server,
+        "ACL SETUSER app on >secret +@all allchannels ~lockwright:{c:* ~lockwright:{app-*",
+    );
+    let url = server.url().replace("://", "://app:secret@");
+    let cache = Client::connect(url).name("app").await?.cache("c", 10);
+    assert_eq!(page(&cache, 5).await?, [5]);
+    assert!(page(&cache, 5).await?.is_empty());
+    assert!(matches!(
+        cache.clear_everywhere().await,
+        Err(LockError::Refused(_))
+    ));
+    Ok(())
+}
