@@ -1,6 +1,7 @@
 //! The keyed cache beside a read lock plus a Redis `GET`, and the cost of deep re-entry.
 //!
 //! `--cache fleet` measures the server's cost instead, and `--cache idle` does so for ten minutes.
+//! `--cache loads` counts loads and script calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -18,6 +19,7 @@ use crate::{ROUNDS, Result};
 
 mod fleet;
 mod hits;
+mod loads;
 
 const KEYS: usize = 10_000;
 const CLIENTS: usize = 4;
@@ -48,8 +50,9 @@ pub async fn run() -> Result {
     match std::env::args().nth(2).as_deref() {
         None => one_process().await,
         Some("fleet") => fleet::fill_and_write(KEYS).await,
+        Some("loads") => loads::run().await,
         Some("idle") => fleet::idle(KEYS).await,
-        Some(other) => anyhow::bail!("unknown workload {other:?}: expected fleet or idle"),
+        Some(other) => anyhow::bail!("unknown workload {other:?}: expected fleet, loads or idle"),
     }
 }
 
