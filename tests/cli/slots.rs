@@ -139,6 +139,46 @@ async fn future_record_is_reported_everywhere_until_it_is_reset() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn waiter_continues_the_misread_record_that_the_holder_creates() -> Result {
+    let fixture = Fixture::new().await?;
+    let guard = fixture.client.lock("a").await?;
+    let released_build = async {
+        wait_for_waiters(&fixture.client, "a", 1).await;
+        fixture
+            .client
+            .fenced("a:slot")
+            .set(guard.token(), "completed 20250301000")
+            .await?;
+        anyhow::Ok(guard.unlock().await?)
+    };
+    let (has_run, ()) = tokio::try_join!(runs(&fixture, "a --slot 20250301"), released_build)?;
+    assert!(!has_run);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn slots_that_would_stop_a_job_are_reported() -> Result {
+    let fixture = Fixture::new().await?;
+    assert!(runs(&fixture, "a --slot 23").await?);
+    assert!(!runs(&fixture, "a --slot 22").await?);
+    fixture
+        .run("run a -q --slot 00 -- echo ran")
+        .await?
+        .assert_error(125, "has started over");
+    fixture
+        .run("reset-slot a --to 2099-01-01 --yes")
+        .await?
+        .assert_error(125, "in the future");
+    fixture
+        .run("run a -q --slot 2099-01-01 -- echo ran")
+        .await?
+        .assert_error(0, "in the future");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn local_time_east_of_utc_is_no_error() -> Result {
     let fixture = Fixture::new().await?;
     let job = format!("a --slot @{}", UNIX_EPOCH.elapsed()?.as_secs() + 13 * 3600);

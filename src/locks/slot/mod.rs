@@ -148,6 +148,12 @@ impl Slot {
         })
     }
 
+    /// Changes the slot's time, but not the start of the wait.
+    #[cfg(feature = "cli")]
+    pub fn set_time(&mut self, time: SlotTime) {
+        self.time = time;
+    }
+
     /// Returns the name of the lock.
     pub fn job(&self) -> String {
         self.lock.display_name()

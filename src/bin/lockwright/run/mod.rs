@@ -42,6 +42,8 @@ const SLOW_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 /// Run a command while holding one or more locks
 ///
+/// Every word before the first -- is a lock's name, so put one before a command that has its own.
+///
 /// The locks are released when the command exits, even if it leaves background processes running.
 /// SIGHUP, SIGINT, SIGQUIT and SIGTERM also go to its descendants, and the locks then stay held
 /// until all of them have exited.
@@ -183,7 +185,7 @@ impl Run {
                 None,
             ));
         };
-        let schedule = Schedule::new(&self.lock.build_lock(client), date).await?;
+        let mut schedule = Schedule::new(&self.lock.build_lock(client), date).await?;
         if let Some(skip) = schedule.slot.check().await? {
             return schedule.explain(skip).map(Admission::Skip);
         }
@@ -193,8 +195,11 @@ impl Run {
                 (use a name that no enclosing run holds, and do not set LOCKWRIGHT_OWNER)";
             Err(CliError::new(exit::ERROR, message))
         } else {
-            match schedule.slot.check_as_holder().await {
-                Ok(None) => return Ok(Admission::Run(locks, Some(Box::new(schedule.slot)))),
+            match schedule.check_as_holder().await {
+                Ok(None) => {
+                    schedule.warning().inspect(|warning| output::report(warning));
+                    return Ok(Admission::Run(locks, Some(Box::new(schedule.slot))));
+                }
                 Ok(Some(skip)) => schedule.explain(skip).map(Admission::Skip),
                 Err(error) => Err(error.into()),
             }

@@ -7,7 +7,7 @@ use lockwright::{Lock, LockError, current_slot};
 
 use crate::duration;
 use crate::exit::{self, CliError, Result};
-use crate::slots::{SlotDate, reset_command};
+use crate::slots::{SlotDate, is_in_future, reset_command};
 
 #[derive(clap::Args)]
 pub struct SlotArgs {
@@ -37,23 +37,48 @@ pub struct Schedule {
 }
 
 impl Schedule {
+    pub async fn new(lock: &Lock, date: SlotDate) -> Result<Self, LockError> {
+        let mut schedule = Self {
+            slot: Slot::new(lock, date.time)?,
+            date,
+            is_misread: false,
+        };
+        schedule.follow_record().await.map(|()| schedule)
+    }
+
+    /// Checks the slot again once the lock is held. Its last holder may have created the record.
+    pub async fn check_as_holder(&mut self) -> Result<Option<Skip>, LockError> {
+        self.follow_record().await?;
+        self.slot.check_as_holder().await
+    }
+
+    /// Returns a warning if completing this slot would make the other hosts skip the job.
+    pub fn warning(&self) -> Option<String> {
+        let (slot, now) = (self.date.slot_time(), SlotTime::now());
+        is_in_future(slot, now).then(|| {
+            format!(
+                "the slot {slot} is in the future (this host's clock shows {now}), so job {:?} will \
+                 be skipped for every earlier slot",
+                self.slot.job()
+            )
+        })
+    }
+
     /// Continues a record in which a released build has misread this spelling of the date. That
     /// build may still run on other hosts, and would repeat or skip every slot with a correct record.
-    pub async fn new(lock: &Lock, date: SlotDate) -> Result<Self, LockError> {
-        let mut slot = Slot::new(lock, date.time)?;
-        let mut is_misread = false;
-        if let Some(misreading) = date.misreading()
-            && let Some(record) = slot.latest_completed().await?
-            && SlotDate::misread_as(record, SlotTime::now())
-                .is_some_and(|it| it.is_spelled_like(&date))
-        {
-            (slot, is_misread) = (Slot::new(lock, misreading)?, true);
-        }
-        Ok(Self {
-            slot,
-            date,
-            is_misread,
-        })
+    async fn follow_record(&mut self) -> Result<(), LockError> {
+        let Some(misreading) = self.date.misreading().and_then(SlotTime::new) else {
+            return Ok(());
+        };
+        let record = self.slot.latest_completed().await?;
+        let meant = record.and_then(|record| SlotDate::misread_as(record, SlotTime::now()));
+        self.is_misread = meant.is_some_and(|meant| meant.is_spelled_like(&self.date));
+        self.slot.set_time(if self.is_misread {
+            misreading
+        } else {
+            self.date.slot_time()
+        });
+        Ok(())
     }
 
     /// Returns the notice for an ordinary skip, and an error if later runs would be skipped too.
@@ -74,13 +99,18 @@ impl Schedule {
             };
             format!(
                 "job {job:?} did not run for the slot {slot}: its last completed slot, {recorded}, is \
-                 in the future (this host's clock shows {now}). {remedy}, then run `{}`",
+                 in the future (this host's clock shows {now}). {remedy}, then run `{}` with the same URL and namespace",
                 reset_command(&job)
             )
         } else if skip.is_due_to_slot_in_1970() {
             format!(
                 "job {job:?} did not run: the slot {slot} is in 1970, and its last completed slot is \
                  {recorded} (a number counts as Unix seconds; write a date such as 2027-03-01)"
+            )
+        } else if self.date.is_padded && slot < recorded {
+            format!(
+                "job {job:?} did not run: its slot is a number that has started over, such as an hour \
+                 or a day of the year (write the whole date, such as 2027-03-01T03)"
             )
         } else {
             return Ok(format!(

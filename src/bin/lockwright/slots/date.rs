@@ -21,6 +21,8 @@ pub struct SlotDate {
     pub time: SystemTime,
     /// The digits of a compact date, such as 20270301.
     compact: Option<u64>,
+    /// Unix seconds with a leading zero, which suggests a part of a date, such as `date +%H`.
+    pub is_padded: bool,
 }
 
 impl SlotDate {
@@ -30,8 +32,11 @@ impl SlotDate {
     }
 
     pub fn at(time: SystemTime) -> Self {
-        let compact = None;
-        Self { time, compact }
+        Self {
+            time,
+            compact: None,
+            is_padded: false,
+        }
     }
 
     /// Released builds read a compact date as Unix seconds. Returns the date that such a build meant
@@ -82,8 +87,8 @@ fn parse_number(digits: &str, now: u64) -> Result<SlotDate, String> {
         .filter(|date| digits.len() != 10 || distance(*date) < number.abs_diff(now));
     if let Some(date) = date {
         return Ok(SlotDate {
-            time: system_time(date)?,
             compact: Some(number),
+            ..SlotDate::at(system_time(date)?)
         });
     }
     let ambiguous = |format| {
@@ -102,7 +107,10 @@ fn parse_number(digits: &str, now: u64) -> Result<SlotDate, String> {
         6 => ambiguous("YYYYMM"),
         8 => ambiguous("YYYYMMDD"),
         10 if is_mistyped_hour() => ambiguous("YYYYMMDDhh"),
-        ..=10 => Ok(SlotDate::at(unix_time(number))),
+        ..=10 => Ok(SlotDate {
+            is_padded: digits.len() > 1 && digits.starts_with('0'),
+            ..SlotDate::at(unix_time(number))
+        }),
         11 | 12 if number <= MAX_SECONDS => ambiguous("YYYYMMDDhhmm"),
         _ => Err(format!(
             "it is not a valid date, and too large for seconds. Is it in milliseconds? ({EXPECTED})"
@@ -146,11 +154,11 @@ fn parse_date(text: &str) -> Result<Timestamp, String> {
             EXPECTED.to_owned()
         });
     }
-    parse_iso(&normalize(text)).map_err(|cause| format!("{cause} ({EXPECTED})"))
+    parse_iso(&normalize(text)?).map_err(|cause| format!("{cause} ({EXPECTED})"))
 }
 
 /// Rewrites the usual departures from ISO 8601, such as `2027/03/01_03:00 UTC` and `2027-03`.
-fn normalize(text: &str) -> String {
+fn normalize(text: &str) -> Result<String, String> {
     let mut words = text.split_whitespace();
     let first = words.next().unwrap_or_default();
     let is_extended = first.as_bytes().get(4).is_some_and(|byte| !byte.is_ascii_digit());
@@ -166,13 +174,24 @@ fn normalize(text: &str) -> String {
         date += "-01";
     }
     // After a date, `-03` is an hour. An offset needs a time.
+    let is_iso = attached.starts_with(['T', 't']);
     let attached = attached.strip_prefix(['T', 't', '_', '-']).unwrap_or(attached);
-    let time: String = [attached].into_iter().chain(words).filter(|it| !is_utc(it)).collect();
-    if time.is_empty() {
-        date
-    } else {
-        format!("{date}T{time}")
+    let mut words: Vec<_> = [attached].into_iter().chain(words).map(str::to_owned).collect();
+    words.retain(|word| !word.is_empty() && !is_utc(word));
+    let Some(time) = words.first_mut() else {
+        return Ok(date);
+    };
+    // In `10-15`, the minutes would be read as an offset.
+    let is_two_digits = |part: &str| part.len() == 2 && part.bytes().all(|it| it.is_ascii_digit());
+    if time.split('-').all(is_two_digits) {
+        if is_iso && time.len() == "10-15".len() {
+            return Err(format!(
+                "T{time} can be a time, or an hour with an offset (write the time with a colon)"
+            ));
+        }
+        *time = time.replace('-', ":");
     }
+    Ok(format!("{date}T{}", words.concat()))
 }
 
 /// A time without an offset is in UTC, so that hosts in different zones agree.
@@ -240,6 +259,7 @@ mod tests {
             "20270301_030000",
             "2027-03-01T03",
             "2027-03-01-03",
+            "2027-03-01-04-15 +0115",
             "2027-03-01 03:00",
             "2027-03-01  03:00:00 UTC",
             "2027-03-01T03:00:00",
@@ -254,6 +274,23 @@ mod tests {
             assert_eq!(
                 read(text, NOW).as_deref(),
                 Ok("2027-03-01T03:00:00Z"),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn minutes_after_a_hyphen_are_no_offset() {
+        for text in [
+            "2027-03-01-10-15",
+            "2027-03-01_10-15",
+            "2027-03-01 10-15",
+            "2027-03-01T10-15-00",
+            "20270301-10-15",
+        ] {
+            assert_eq!(
+                read(text, NOW).as_deref(),
+                Ok("2027-03-01T10:15:00Z"),
                 "{text}"
             );
         }
@@ -278,6 +315,7 @@ mod tests {
             ("2027-03-01 03:00 CST", "several time zones"),
             ("Mon Mar  1 03:00:00 IST 2027", "several time zones"),
             ("2027-03-01T03:00[Europe/Berlin]", "needs its offset"),
+            ("2027-03-01T10-15", "or an hour with an offset"),
             ("1969-12-31", "1970 or later"),
             ("2027-03-0ü", "expected Unix seconds"),
         ] {

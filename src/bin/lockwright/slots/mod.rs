@@ -54,7 +54,7 @@ pub async fn list(client: &Client, pattern: &str) -> Result<Vec<Job>, LockError>
 impl Job {
     fn new(name: String, record: SlotTime, now: SlotTime) -> Self {
         let slot = SlotDate::misread_as(record, now).map_or(record, |date| date.slot_time());
-        let status = if slot.since(now) > MAX_UTC_OFFSET {
+        let status = if is_in_future(slot, now) {
             Some(Status::Future)
         } else if slot != record {
             Some(Status::Misread)
@@ -108,6 +108,11 @@ impl Job {
             status.to_owned(),
         ]
     }
+}
+
+/// Returns whether `slot` is later than the clock in any time zone.
+pub fn is_in_future(slot: SlotTime, now: SlotTime) -> bool {
+    slot.since(now) > MAX_UTC_OFFSET
 }
 
 fn render(jobs: &[Job]) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockwright::cli_support::{SlotTime, slot_record};
 use lockwright::{Client, LockError};
 
-use super::{Job, SlotDate};
+use super::{Job, SlotDate, is_in_future};
 use crate::duration;
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, Format};
@@ -36,6 +36,12 @@ impl ResetSlot {
             CliError::new(code, format!("job {name:?} was not reset: {reason}"))
         };
 
+        let slot = self.to.map(|date| date.slot_time());
+        if let Some(slot) = slot.filter(|slot| is_in_future(*slot, SlotTime::now())) {
+            let reason = format!("{slot} is in the future, and the job would not run until then");
+            return Err(not_reset(exit::ERROR, &reason));
+        }
+
         let client = Client::connect(url).await?;
         let record = slot_record(&client, name);
         let Some(shown) = record.read().await? else {
@@ -47,8 +53,10 @@ impl ResetSlot {
             Format::Text => output::stdout(&super::render(&job)),
             Format::Json => output::json(&job),
         }
-        let question = "Reset this record? A slot that has already run may then run again.";
-        if !self.yes && !output::confirm(question)? {
+        let target = slot.map(|slot| format!(" to {slot}")).unwrap_or_default();
+        let question =
+            format!("Reset this record{target}? A slot that has already run may then run again.");
+        if !self.yes && !output::confirm(&question)? {
             return Err(not_reset(exit::FAILURE, "cancelled"));
         }
 
@@ -57,7 +65,6 @@ impl ResetSlot {
             let reason = "its lock is held (see `lockwright ls`, or pass a longer --wait)";
             return Err(not_reset(exit::LOCK_BUSY, reason));
         };
-        let slot = self.to.map(|date| date.slot_time());
         let replace = async {
             if record.read().await? != Some(shown) {
                 return Err(not_reset(exit::FAILURE, "its record has changed meanwhile"));
