@@ -26,7 +26,8 @@ struct Fleet {
 
 impl Fleet {
     async fn connect(url: String) -> Self {
-        let url = url + "?unavailable_after=20s";
+        // With this lease, no renewal makes up for a lost message.
+        let url = url + "?unavailable_after=20s&lease=10m";
         let clients = join_all((0..3).map(|_| connect(url.clone()))).await;
         Self {
             caches: clients.iter().map(|it| it.rw_lock(CACHED).cached()).collect(),
@@ -163,7 +164,10 @@ async fn stale_subscription_does_not_keep_a_cache_from_yielding() -> Result {
         let channel = format!("lockwright:wake:{{{CACHED}}}:{}", holder.client);
         stale.call(&["SSUBSCRIBE", &channel]);
     }
-    fleet.write().await?;
+    // An exclusive lock stays in the queue until its recheck. A write lock may step aside before.
+    let guard = with_timeout("the caches to yield", fleet.clients[0].lock(CACHED).lock()).await?;
+    fleet.value.fetch_add(1, SeqCst);
+    guard.unlock().await?;
     if cluster.has_shard_channels() {
         assert!(stale.read().strings()[2].starts_with("wanted"));
     }
