@@ -168,8 +168,14 @@ impl FailureLog {
     pub fn renewal_failed(&self, lock: &str, failure: &impl Display) {
         #[cfg(feature = "metrics")]
         metrics::counter!("lockwright_late_renewals_total").increment(1);
-        self.renewals.lock_unpoisoned().add(lock, failure);
-        self.flush();
+        // Never logged later, when the lock may have been lost. The next warning has the count.
+        let mut renewals = self.renewals.lock_unpoisoned();
+        renewals.add(lock, failure);
+        let summary = renewals.take_due();
+        drop(renewals);
+        if let Some(Summary { count, .. }) = summary {
+            warn!(lock, %failure, count, "lease renewal failed; retrying");
+        }
     }
 
     pub fn release_failed(&self, lock: &str, failure: &impl Display) {
@@ -177,13 +183,8 @@ impl FailureLog {
         self.flush();
     }
 
-    /// Logs the summaries that are due. The watchdog calls this, so that the last one appears too.
+    /// Logs the failed releases if that is due. The watchdog calls this, so that the last appear too.
     pub fn flush(&self) {
-        let renewals = self.renewals.lock_unpoisoned().take_due();
-        if let Some(summary) = renewals {
-            let (lock, failure, count) = (&*summary.lock, &summary.failure, summary.count);
-            warn!(lock, %failure, count, "lease renewal failed; retrying");
-        }
         let releases = self.releases.lock_unpoisoned().take_due();
         if let Some(summary) = releases {
             let (lock, failure, count) = (&*summary.lock, &summary.failure, summary.count);
@@ -424,6 +425,21 @@ pub fn keep_for_clamped(lock: &str, requested: Duration) {
         ?requested,
         "keep_for is clamped to its maximum of 24 hours"
     );
+}
+
+pub fn close_waits_for_work(limit: Duration) {
+    info!(?limit, "closing: waiting for call_to_completion work");
+}
+
+pub fn close_waits_for_backend(count: usize) {
+    warn!(
+        count,
+        "closing: waiting for the backend to confirm the releases"
+    );
+}
+
+pub fn close_gave_up() {
+    warn!("closed without a reply from the backend; the remaining locks expire with their leases");
 }
 
 pub fn disconnected() {

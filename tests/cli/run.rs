@@ -303,3 +303,16 @@ async fn loss_ends_the_grace_period() -> Result {
     running.wait().await?.assert_error(123, "--max-hold");
     Ok(())
 }
+
+/// Without the limit, the exit would take the hour of `unavailable_after`.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn sigterm_during_an_outage_does_not_wait_for_the_backend() -> Result {
+    let fixture = Fixture::new().await?;
+    let url = fixture.server.url() + "?lease=1h&unavailable_after=1h";
+    let run = fixture.start(&format!("run --url {url} a -- echo ready; sleep 1000")).await?;
+    fixture.server.signal("STOP");
+    run.signal("TERM");
+    run.wait().await?.assert_code(143);
+    Ok(())
+}

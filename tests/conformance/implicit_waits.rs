@@ -328,7 +328,7 @@ async fn closed_client_has_no_task() -> Result {
     client.lock("retained").await?.unlock().await?;
     let _guard = client.lock("limited").max_hold(HOUR).await?;
     client.faults()?.start_outage();
-    assert_eq!(timed(client.close()).await.1, 10);
+    assert_eq!(timed(client.close()).await.1, 5);
     sleep(MILLI).await;
     assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
     Ok(())

@@ -42,6 +42,42 @@ async fn outage_logs_the_connection_each_lost_guard_and_summaries() -> Result {
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn no_renewal_is_reported_after_the_loss() -> Result {
+    for lease in [5, 20, 30] {
+        let _collecting = logs::collect();
+        let client = Client::connect("memory://").lease(lease * SECOND).await?;
+        let _guard = client.lock("a").await?;
+        client.faults()?.start_outage();
+        sleep(60 * SECOND).await;
+
+        let lines = logs::thread_lines();
+        let last = |text| lines.iter().rposition(|line| line.contains(text)).expect(text);
+        assert!(
+            last("renewal failed") < last("the lock is lost"),
+            "{lines:#?}"
+        );
+    }
+    Ok(())
+}
+
+/// Docker kills a container 10 s after SIGTERM.
+#[tokio::test(start_paused = true)]
+async fn close_in_an_outage_says_why_it_waits_and_gives_up_early() -> Result {
+    let _collecting = logs::collect();
+    let client = Client::connect("memory://").await?;
+    let _guard = client.lock("a").await?;
+    client.faults()?.start_outage();
+    let started = tokio::time::Instant::now();
+    tokio::join!(client.close(), async {
+        sleep(2 * SECOND).await;
+        assert_eq!(lines_with("closing: waiting for the backend").len(), 1);
+    });
+    assert_eq!(started.elapsed().as_secs(), 5);
+    assert_eq!(lines_with("closed without a reply").len(), 1);
+    Ok(())
+}
+
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn disconnect_and_reconnect_are_logged_once() -> Result {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lockwright::cli_support::{Feature, Slot, backend_name, supports};
 use lockwright::{Client, LockError};
 use tokio::process::Command;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::exit::{self, CliError, Result};
 use crate::slots::SlotDate;
@@ -39,6 +39,8 @@ const MAX_KEEP: Duration = Duration::from_secs(24 * 60 * 60);
 /// A release cannot be interrupted before this delay, because the Ctrl-C that ended the command
 /// may still be pending for this process.
 const SLOW_RELEASE_DELAY: Duration = Duration::from_secs(1);
+/// How long a release can delay the exit after SIGTERM. Docker sends SIGKILL after 10 s.
+const RELEASE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
 
 /// Run a command while holding one or more locks
 ///
@@ -137,6 +139,7 @@ impl Run {
         ancestors.export(&locks.owner, &mut command);
         let outcome = supervisor::supervise(command, &locks, self.max_hold, &mut signals).await;
 
+        let release_limit = signals.has_seen_sigterm().then_some(RELEASE_AFTER_SIGTERM);
         let interrupted = async {
             sleep(SLOW_RELEASE_DELAY).await;
             output::report(
@@ -145,7 +148,7 @@ impl Run {
             signals.recv().await
         };
         tokio::select! {
-            outcome = self.finish(locks, slot, outcome) => outcome,
+            outcome = self.finish(locks, slot, outcome, release_limit) => outcome,
             signal = interrupted => Ok(exit_code::from_signal(signal)),
         }
     }
@@ -215,6 +218,7 @@ impl Run {
         locks: HeldLocks,
         slot: Option<Box<Slot>>,
         mut outcome: Result<exit::Code>,
+        release_limit: Option<Duration>,
     ) -> Result<exit::Code> {
         if let (Some(slot), Ok(exit::SUCCESS)) = (slot, &outcome)
             && let Err(error) = slot.complete(locks.token(), locks.remaining()).await
@@ -226,7 +230,7 @@ impl Run {
             let message = format!("the command succeeded, but its slot may run again: {error}");
             outcome = Err(CliError::new(code, message));
         }
-        self.release_or_keep(locks, outcome).await
+        self.release_or_keep(locks, outcome, release_limit).await
     }
 
     /// Returns the command's outcome, unless the lock turns out to have been lost.
@@ -234,10 +238,15 @@ impl Run {
         &self,
         locks: HeldLocks,
         outcome: Result<exit::Code>,
+        release_limit: Option<Duration>,
     ) -> Result<exit::Code> {
         let name = locks.name();
-        let released = match (self.keep, &outcome) {
-            (Some(duration), Ok(exit::SUCCESS)) => locks.keep_for(duration).await,
+        let released = match (self.keep, &outcome, release_limit) {
+            (Some(duration), Ok(exit::SUCCESS), _) => locks.keep_for(duration).await,
+            (_, _, Some(limit)) => {
+                let so_far = locks.is_held().then_some(()).ok_or(LockError::Lost);
+                timeout(limit, locks.unlock()).await.unwrap_or(so_far)
+            }
             _ => locks.unlock().await,
         };
         let code = outcome?;

@@ -23,7 +23,10 @@ const FORWARDED: [Signal; 6] = [
 const STARTUP_WINDOW: Duration = Duration::from_millis(50);
 
 /// The stream of signals that this process handles.
-pub struct Signals(UnboundedReceiver<Signal>);
+pub struct Signals {
+    receiver: UnboundedReceiver<Signal>,
+    has_seen_sigterm: bool,
+}
 
 impl Signals {
     /// Installs the handlers. Signals that are ignored, for example under `nohup`, stay ignored in
@@ -41,15 +44,25 @@ impl Signals {
                 while stream.recv().await.is_some() && sender.send(signal).is_ok() {}
             });
         }
-        Ok(Self(receiver))
+        Ok(Self {
+            receiver,
+            has_seen_sigterm: false,
+        })
     }
 
     /// Waits for the next signal. Never completes if all signals are ignored.
     pub async fn recv(&mut self) -> Signal {
-        match self.0.recv().await {
-            Some(signal) => signal,
+        match self.receiver.recv().await {
+            Some(signal) => {
+                self.has_seen_sigterm |= signal == Signal::TERM;
+                signal
+            }
             None => std::future::pending().await,
         }
+    }
+
+    pub fn has_seen_sigterm(&self) -> bool {
+        self.has_seen_sigterm
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::task::unconstrained;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::lifecycle::Stage;
@@ -12,7 +14,14 @@ use super::{Shutdown, abandon_tickets};
 use crate::engine::session::Session;
 use crate::engine::session::link::Location;
 use crate::engine::session::release::release;
+use crate::engine::session::ticket::Ticket;
 use crate::runtime::with_timers;
+use crate::telemetry;
+
+/// How long `close` waits without any release completing. Together with the program's exit, this
+/// fits into the 10 s that Docker allows after SIGTERM.
+const MAX_SILENCE: Duration = Duration::from_secs(5);
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 pub async fn close(session: &Arc<Session>) {
     if session.link.locate_caller() == Location::ForkedChild {
@@ -31,20 +40,41 @@ pub async fn close(session: &Arc<Session>) {
 async fn drain_and_release(session: Arc<Session>) {
     let Shutdown { lifecycle, exit } = &session.shutdown;
     let limit = session.config.unavailable_after;
-    let _ = timeout(limit, unconstrained(lifecycle.drained())).await;
+    let drained = timeout(limit, unconstrained(lifecycle.drained()));
+    let _ = report_if_slow(drained, || telemetry::close_waits_for_work(limit)).await;
 
     lifecycle.advance_to(Stage::Releasing);
     let tickets = abandon_tickets(&session);
     exit.remember_closing(&tickets);
-    let release_all = || join_all(tickets.iter().map(|ticket| release(&session, ticket)));
     let both_passes = async {
-        release_all().await;
+        release_all(&session, &tickets).await?;
         // A request that was about to be sent may have arrived after the first release.
-        release_all().await
+        release_all(&session, &tickets).await
     };
-    let _ = timeout(limit, both_passes).await;
+    let report = || telemetry::close_waits_for_backend(tickets.len());
+    if !matches!(
+        report_if_slow(timeout(limit, both_passes), report).await,
+        Ok(Ok(()))
+    ) {
+        telemetry::close_gave_up();
+    }
     exit.take_closing();
 
     session.backend.close();
     lifecycle.advance_to(Stage::Closed);
+}
+
+async fn release_all(session: &Arc<Session>, tickets: &[Arc<Ticket>]) -> Result<(), Elapsed> {
+    let mut pending: FuturesUnordered<_> = tickets.iter().map(|it| release(session, it)).collect();
+    while timeout(MAX_SILENCE, pending.next()).await?.is_some() {}
+    Ok(())
+}
+
+async fn report_if_slow<F: Future>(step: F, report: impl FnOnce()) -> F::Output {
+    let mut step = pin!(step);
+    if let Ok(output) = timeout(REPORT_AFTER, &mut step).await {
+        return output;
+    }
+    report();
+    step.await
 }

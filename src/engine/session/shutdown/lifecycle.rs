@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `Open` | All are admitted | `close` is called |
 //! | `Draining` | Only those within [`UncancellableWork`] | That work has finished, or after `unavailable_after` |
-//! | `Releasing` | None. Every guard is lost | The releases are acknowledged, or after `unavailable_after` |
+//! | `Releasing` | None. Every guard is lost | The releases are acknowledged, after `unavailable_after`, or after 5 s without a reply |
 //! | `Closed` | None. The client sends nothing, handles no event and owns no task | |
 //!
 //! The stage only advances. A runtime shutdown skips to `Closed`.
