@@ -43,7 +43,7 @@ pub enum LockError {
     #[error("request refused: {0}")]
     Refused(String),
     /// A reader tried to upgrade to a write lock while other readers hold the lock, or within a
-    /// `with` that only reads.
+    /// [`call`](crate::Lock::call) that only reads.
     #[error(
         "upgrading to a write lock could deadlock with other readers (release the read lock first)"
     )]
@@ -75,9 +75,12 @@ pub enum LockError {
 }
 
 impl LockError {
-    /// Adds the lock's name to a message that lacks it.
+    /// Adds the lock's name to a message that lacks it. An oversized name or list is abbreviated.
     pub(crate) fn naming(mut self, lock: &str) -> Self {
-        let quoted = format!("{lock:?}");
+        let quoted = match lock.len() {
+            0..=512 => format!("{lock:?}"),
+            _ => format!("{:?}…", lock.chars().take(32).collect::<String>()),
+        };
         if let Self::Unavailable(message) | Self::Refused(message) = &mut self
             && !message.contains(&quoted)
         {
@@ -102,6 +105,9 @@ impl LockError {
 }
 
 /// The lock was lost before it was released, so another holder may have run concurrently.
+///
+/// It converts into [`LockError::Lost`]. To use `?` with an error type that only has
+/// `#[from] LockError`, add `.map_err(LockError::from)` first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the lock was lost and another holder may have acquired it (check whether the work must be redone)"
@@ -153,7 +159,8 @@ impl fmt::Display for LossReason {
 
 /// An error returned by [`Lock::with`](crate::Lock::with) and its variants. `T` is the work's output.
 ///
-/// It converts into a [`LockError`], which discards the output.
+/// It converts into a [`LockError`], which discards the output. To use `?` with an error type that
+/// only has `#[from] LockError`, add `.map_err(LockError::from)` first.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WithError<T> {

@@ -6,6 +6,7 @@
 #[doc(hidden)]
 pub mod cli_support;
 mod config;
+mod config_file;
 mod connect;
 mod faults;
 #[cfg(feature = "driver")]
@@ -23,7 +24,7 @@ pub use config::Config;
 pub use connect::Connect;
 pub use faults::Faults;
 
-use crate::engine::{LockTable, Session, release_unused};
+use crate::engine::{LockTable, Session, bound_name, release_unused};
 use crate::error::LockError;
 use crate::locks::{Cache, Detached, Election, Fenced, Guard, Lock, RwLock, validate};
 use crate::protocol::{Kind, LockInfo, Operation, Request};
@@ -43,10 +44,10 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # async fn charge_card() {}
+/// # async fn main() -> anyhow::Result<()> {
+/// # async fn charge_card() -> anyhow::Result<()> { Ok(()) }
 /// let client = lockwright::Client::connect("memory://").await?; // or redis://127.0.0.1
-/// client.lock("order:42").await?.run(charge_card()).await?;
+/// client.lock("order:42").call(|_| charge_card()).await?;
 /// client.close().await;
 /// # Ok(())
 /// # }
@@ -84,8 +85,8 @@ impl Client {
         Connect::new(url.into())
     }
 
-    /// Returns an exclusive lock. It is reentrant within [`Lock::with`], and in the scope of an
-    /// [`Owner`](crate::Owner).
+    /// Returns an exclusive lock. It is reentrant within [`Lock::call`] and its variants, and in the
+    /// scope of an [`Owner`](crate::Owner).
     #[doc(alias = "Mutex")]
     #[doc(alias = "ReentrantLock")]
     pub fn lock(&self, name: impl Into<String>) -> Lock {
@@ -111,7 +112,7 @@ impl Client {
 
     /// Creates an empty cache of up to `capacity` entries, which writers in any process invalidate.
     pub fn cache<T>(&self, name: impl Into<String>, capacity: usize) -> Cache<T> {
-        Cache::new(self.table.clone(), name.into(), capacity)
+        Cache::new(self.table.clone(), bound_name(name.into()), capacity)
     }
 
     /// Returns a semaphore that admits up to `permits` holders.
@@ -141,15 +142,15 @@ impl Client {
     /// ```
     #[doc(alias = "MultiLock")]
     pub fn lock_all(&self, names: impl IntoIterator<Item = impl Into<String>>) -> Lock {
-        let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
-        names.sort();
-        names.dedup();
-        let entries: Vec<_> = names.into_iter().map(|name| self.table.entry(name)).collect();
-        Lock::new(Kind::Exclusive, entries)
+        Lock::on_all(
+            &self.table,
+            Kind::Exclusive,
+            names.into_iter().map(Into::into),
+        )
     }
 
     /// Returns a lock that acquires whichever of `names` is available first.
-    /// [`Guard::name`] identifies it. A name that an enclosing `with` holds is preferred.
+    /// [`Guard::name`] identifies it. A name that an enclosing call holds is preferred.
     ///
     /// # Examples
     ///
@@ -164,7 +165,7 @@ impl Client {
     /// ```
     #[doc(alias = "StripedLock")]
     pub fn lock_any(&self, names: impl IntoIterator<Item = impl Into<String>>) -> Lock {
-        Lock::any(names.into_iter().map(|name| self.table.entry(name.into())).collect())
+        Lock::on_any(&self.table, names.into_iter().map(Into::into))
     }
 
     /// Returns a leader election, in which this client can campaign or observe.
@@ -282,8 +283,8 @@ impl Client {
     /// Acquires fail with [`LockError::Closed`] from now on. The running work of
     /// [`Lock::call_to_completion`] is exempt, and has
     /// [`unavailable_after`](Connect::unavailable_after) to finish. All other guards are then lost,
-    /// so finish their work first. Their releases can take as long again. Afterwards, the client has
-    /// no task or connection left.
+    /// so finish their work first. Their releases can take as long again, but are given up after 5 s
+    /// without a reply. Afterwards, the client has no task or connection left.
     ///
     /// # Cancel safety
     ///

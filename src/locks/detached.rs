@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::election::Election;
 use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
+use super::validate;
 use crate::engine::{
     self, Acquire, Complete, GuardView, KeptName, LockTable, MAX_CONCURRENT_REQUESTS,
 };
@@ -117,6 +118,8 @@ impl Detached {
                 "invalid detached lock: expected a handle from Guard::detach".into(),
             ));
         }
+        validate::name_count(self.holds.len())?;
+        self.holds.iter().try_for_each(|hold| validate::name(&hold.name))?;
         let names: Vec<_> = self
             .holds
             .iter()

@@ -15,6 +15,7 @@ mod held;
 mod lock;
 mod modifiers;
 mod multi;
+mod name_list;
 mod permits;
 mod rw_lock;
 mod scoped;

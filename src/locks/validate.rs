@@ -1,12 +1,12 @@
 //! Argument checks that run before a request is sent.
 
-use crate::engine::{LockOptions, Session};
+use crate::engine::{LockOptions, MAX_STORED_NAME_BYTES, Session};
 use crate::error::LockError;
 use crate::owner::Owner;
 use crate::protocol::{ALL_PERMITS, Feature, Kind, MAX_LEASE, MIN_LEASE};
 
 const MAX_NAME_BYTES: usize = 512;
-const MAX_NAMES: usize = 65_536;
+pub const MAX_NAMES: usize = 65_536;
 const MAX_OWNER_BYTES: usize = 1 << 20;
 const MAX_PATTERN_BYTES: usize = 4096;
 const MAX_FENCED_VALUE_BYTES: usize = 128 << 20;
@@ -17,10 +17,12 @@ pub fn name_count(count: usize) -> Result<(), LockError> {
             "the list of lock names is empty: expected at least one name".into(),
         )),
         1..=MAX_NAMES => Ok(()),
-        _ => Err(LockError::Refused(format!(
-            "too many lock names ({count}): expected at most {MAX_NAMES}"
-        ))),
+        _ => Err(LockError::Refused(too_many_names())),
     }
+}
+
+pub fn too_many_names() -> String {
+    format!("too many lock names: expected at most {MAX_NAMES}")
 }
 
 pub fn current_owner() -> Result<(), LockError> {
@@ -50,6 +52,9 @@ fn size(what: &str, text: &str, limit: usize) -> Result<(), LockError> {
 pub fn name(name: &str) -> Result<(), LockError> {
     match name.len() {
         1..=MAX_NAME_BYTES => Ok(()),
+        MAX_STORED_NAME_BYTES.. => Err(LockError::Refused(format!(
+            "invalid name of {MAX_STORED_NAME_BYTES} bytes or more: expected 1 to {MAX_NAME_BYTES} bytes"
+        ))),
         length => Err(LockError::Refused(format!(
             "invalid name of {length} bytes: expected 1 to {MAX_NAME_BYTES} bytes"
         ))),

@@ -1,13 +1,17 @@
 //! Input past a documented limit is refused before any request is sent.
 
-use lockwright::{Client, LockError, Owner};
+use std::cell::Cell;
+
+use lockwright::{Client, Lock, LockError, Owner};
 
 use crate::Result;
+
+const MAX_NAMES: usize = 65_536;
 
 #[tokio::test]
 async fn oversized_input_is_refused() -> Result {
     let client = Client::connect("memory://").await?;
-    let names = || (0..=65_536).map(|n| n.to_string());
+    let names = || (0..=MAX_NAMES).map(|n| n.to_string());
     let owner = |bytes| Owner::from("x".repeat(bytes));
     for error in [
         client.lock_all(names()).await.err(),
@@ -23,4 +27,47 @@ async fn oversized_input_is_refused() -> Result {
     let would_backtrack = "*a".repeat(100) + "*b*";
     assert_eq!(client.inspect(&would_backtrack).await?, []);
     Ok(())
+}
+
+async fn refusal(lock: Lock) -> String {
+    let result = lock.call(async |_| Ok(())).await;
+    let Err(LockError::Refused(message)) = result else {
+        panic!("expected a refusal");
+    };
+    assert!(message.len() < 200, "{} bytes", message.len());
+    message
+}
+
+#[tokio::test]
+async fn a_huge_list_is_refused_before_it_is_read() {
+    let client = Client::connect("memory://").await.unwrap();
+    let read = Cell::new(0);
+    let names = || (0..1_000_000).inspect(|_| read.set(read.get() + 1)).map(|n| n.to_string());
+    for lock in [client.lock_all(names()), client.lock_any(names())] {
+        let combined = Lock::all([lock.clone(), client.lock("a")]);
+        assert!(refusal(lock).await.contains("too many lock names"));
+        assert!(refusal(combined).await.contains("too many lock names"));
+    }
+    assert_eq!(read.get(), 2 * (MAX_NAMES + 1));
+
+    let repeated = (0..2 * MAX_NAMES).map(|n| (n % 2).to_string());
+    assert_eq!(client.lock_all(repeated).await.unwrap().name(), "0, 1");
+}
+
+#[tokio::test]
+async fn a_huge_name_is_refused_in_a_short_message() {
+    let client = Client::connect("memory://").await.unwrap();
+    let name = "€".repeat(1 << 20);
+    for lock in [
+        client.lock(&name),
+        client.rw_lock(&name).read(),
+        client.semaphore(&name, 2),
+        client.lock_all(["a", &name]),
+        client.lock_any(["a", &name]),
+        client.cache::<()>("a", 1).write(&name),
+        client.cache::<()>(&name, 1).write("a"),
+    ] {
+        assert!(refusal(lock).await.contains("4096 bytes or more"));
+    }
+    assert!(refusal(client.lock("a".repeat(513))).await.contains("513 bytes"));
 }

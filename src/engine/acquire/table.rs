@@ -32,6 +32,18 @@ use crate::sync::MutexExt;
 /// without a poll, the others stop waiting behind it.
 const MAX_UNPOLLED: Duration = RELAXED_RECHECK_INTERVAL.saturating_add(WATCHDOG_INTERVAL);
 
+/// A longer name is cut, so that refusing it costs no more than refusing a short one.
+pub const MAX_STORED_NAME_BYTES: usize = 4096;
+
+/// Cuts a name that is far too long to be valid. It stays invalid.
+pub fn bound_name(mut name: String) -> String {
+    if let Some(end) = (MAX_STORED_NAME_BYTES..name.len()).find(|&at| name.is_char_boundary(at)) {
+        name.truncate(end);
+        name.shrink_to_fit();
+    }
+    name
+}
+
 /// What a client does with a hold that none of its tasks is using or waiting for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum IdlePolicy {
@@ -97,6 +109,7 @@ impl LockTable {
     }
 
     pub fn entry(self: &Arc<Self>, name: String) -> Arc<LockEntry> {
+        let name = bound_name(name);
         let hash = self.hasher.hash_one(&name);
         let mut entries = self.entries.lock_unpoisoned();
         let slot = entries.entry(hash, |known| *known.name == *name, |known| known.hash);
