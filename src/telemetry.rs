@@ -442,6 +442,18 @@ pub fn close_gave_up() {
     warn!("closed without a reply from the backend; the remaining locks expire with their leases");
 }
 
+pub fn blank_namespace() {
+    warn!(
+        "the setting `namespace` has no value, so the URL's namespace or the default one is used \
+         (set it, or remove the key)"
+    );
+}
+
+#[cfg(feature = "zookeeper")]
+pub fn suspicious_password(problem: &str) {
+    warn!(target: ConnectionLog::TARGET, "ZooKeeper may deny access: {problem}");
+}
+
 pub fn disconnected() {
     #[cfg(feature = "metrics")]
     metrics::counter!("lockwright_reconnects_total").increment(1);

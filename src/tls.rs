@@ -159,10 +159,8 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
 
 /// Consumes `skip_verify`, or else its redis-py spelling.
 fn take_skip_verify(url: &mut Url) -> Result<bool, ConnectError> {
-    if let Some(value) = url.take_option("skip_verify") {
-        return value.parse().map_err(|_| {
-            ConnectError::invalid("invalid URL option `skip_verify`: expected true or false")
-        });
+    if let Some(skips) = url.take_bool("skip_verify")? {
+        return Ok(skips);
     }
     match url.take_option("ssl_cert_reqs").as_deref() {
         None | Some("required" | "CERT_REQUIRED") => Ok(false),

@@ -69,6 +69,39 @@ impl fmt::Debug for Credentials {
     }
 }
 
+/// Whitespace at the end of a password. It is sent, because it may belong there, but it is the
+/// likely cause of a refusal.
+#[cfg(feature = "network")]
+#[derive(Clone, Copy, Default)]
+pub struct TrailingWhitespace(Option<char>);
+
+#[cfg(feature = "network")]
+impl TrailingWhitespace {
+    pub fn of(password: &str) -> Self {
+        Self(password.chars().next_back().filter(|last| last.is_whitespace()))
+    }
+
+    pub fn describe(self) -> Option<&'static str> {
+        self.0.map(|last| match last {
+            '\r' | '\n' => {
+                "the password ends with a newline, as a secret from a file often does (trim it)"
+            }
+            _ => "the password ends with whitespace (trim it)",
+        })
+    }
+
+    /// Adds the description to the error of a failed authentication.
+    #[allow(dead_code, reason = "ZooKeeper accepts any password")]
+    pub fn explain(self, error: BackendError) -> BackendError {
+        match (self.describe(), &error) {
+            (Some(problem), BackendError::Permanent(_)) => {
+                error.map_message(|message| format!("{message}; {problem}"))
+            }
+            _ => error,
+        }
+    }
+}
+
 /// Where a client's password comes from.
 #[derive(Clone)]
 pub enum PasswordSource {

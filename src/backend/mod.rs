@@ -34,6 +34,8 @@ mod net;
 mod options;
 #[cfg(test)]
 mod owner_tests;
+#[cfg(all(test, feature = "network"))]
+mod password_tests;
 #[cfg(feature = "network")]
 mod policy;
 #[cfg(feature = "postgres")]

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::config_file::ConfigFile;
 use super::connect::Connect;
+use crate::telemetry;
 
 /// The settings of [`Connect`] as plain data, for configuration files.
 ///
 /// Only `url` is required, and unknown keys are rejected. A field that is set overrides the URL
-/// option of the same name. Durations are strings such as `"500ms"` or `"30s"`.
+/// option of the same name. A duration is a string such as `"500ms"`, or a number of seconds.
+/// Numbers and booleans may be quoted, as templates write them.
 ///
 /// # Examples
 ///
@@ -24,32 +27,45 @@ use super::connect::Connect;
 /// # }
 /// ```
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "ConfigFile")]
 #[non_exhaustive]
 pub struct Config {
     /// The backend's URL. It may contain a password, so `Debug` omits it; `Serialize` does not.
     pub url: String,
     /// Overrides the URL's password, and needs no percent-encoding. `Debug` omits it; `Serialize`
     /// does not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     /// See [`Connect::lease`].
-    #[serde(default, deserialize_with = "crate::duration::deserialize")]
     #[serde(serialize_with = "humantime_serde::serialize")]
     pub lease: Option<Duration>,
     /// See [`Connect::unavailable_after`].
-    #[serde(default, deserialize_with = "crate::duration::deserialize")]
     #[serde(serialize_with = "humantime_serde::serialize")]
     pub unavailable_after: Option<Duration>,
-    /// See [`Connect::namespace`].
+    /// See [`Connect::namespace`]. If a file has the key without a value, `connect` logs a warning.
     pub namespace: Option<String>,
     /// See [`Connect::name`].
     pub name: Option<String>,
     /// See [`Connect::replicas`].
     pub replicas: Option<u8>,
     /// See [`Connect::keep_free`].
-    #[serde(default)]
     pub keep_free: bool,
+    #[serde(skip)]
+    pub(super) written_as: WrittenAs,
+}
+
+/// How a file has spelled the settings. It is reported by `connect`, because a program usually sets
+/// up logging only after it has read its settings.
+#[derive(Clone, Copy, Default, Eq)]
+pub(super) struct WrittenAs {
+    pub has_blank_namespace: bool,
+}
+
+/// Spelling does not make two configurations differ.
+impl PartialEq for WrittenAs {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl Config {
@@ -64,6 +80,7 @@ impl Config {
             name: None,
             replicas: None,
             keep_free: false,
+            written_as: WrittenAs::default(),
         }
     }
 
@@ -82,6 +99,8 @@ impl Config {
         }
         if let Some(namespace) = &self.namespace {
             connect = connect.namespace(namespace);
+        } else if self.written_as.has_blank_namespace {
+            telemetry::blank_namespace();
         }
         if let Some(name) = &self.name {
             connect = connect.name(name);

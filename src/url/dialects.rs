@@ -1,7 +1,8 @@
-//! Translates the URL forms of Lettuce, fred, redis-py and the `redis` crate.
+//! Translates the URL forms of other clients, such as Lettuce, fred, redis-py and libpq.
 
-use super::Url;
+use super::irrelevant::is_irrelevant;
 use super::scheme::{BackendKind, Topology, Transport};
+use super::{Url, fixed_password, parse_bool};
 use crate::error::ConnectError;
 
 pub fn translate(url: &mut Url) -> Result<(), ConnectError> {
@@ -9,6 +10,8 @@ pub fn translate(url: &mut Url) -> Result<(), ConnectError> {
     let Ok(kind) = BackendKind::from_scheme(&url.scheme) else {
         return Ok(());
     };
+    url.options.retain(|option| !is_irrelevant(&option.name, kind));
+    take_credentials(url);
     let Some(transport) = kind.transport() else {
         return Ok(());
     };
@@ -30,6 +33,16 @@ pub fn translate(url: &mut Url) -> Result<(), ConnectError> {
     Ok(())
 }
 
+/// As in redis-py, a password before the host takes precedence over one in the query.
+fn take_credentials(url: &mut Url) {
+    if url.user.is_none() {
+        let user = url.take_option("user").or_else(|| url.take_option("username"));
+        url.user = user.filter(|user| !user.is_empty());
+    }
+    let password = url.take_option("password").filter(|password| !password.is_empty());
+    url.password = url.password.take().or(password.map(fixed_password));
+}
+
 fn native_name(option: &str) -> &str {
     match option {
         "database" => "db",
@@ -43,17 +56,20 @@ fn native_name(option: &str) -> &str {
     }
 }
 
-/// Accepts options that ask for what the client does anyway.
+/// Accepts options that change nothing. The client's own connection always uses RESP3.
 fn take_redundant_options(url: &mut Url, transport: Transport) -> Result<(), ConnectError> {
     if let Some(protocol) = url.take_option("protocol")
-        && !matches!(protocol.to_ascii_lowercase().as_str(), "3" | "resp3")
+        && !matches!(
+            &*protocol.to_ascii_lowercase(),
+            "2" | "3" | "resp2" | "resp3"
+        )
     {
         return Err(ConnectError::invalid(
-            "invalid URL option `protocol`: only RESP3 is supported (remove the option)",
+            "invalid URL option `protocol`: expected 2 or 3",
         ));
     }
     if let Some(ssl) = url.take_option("ssl")
-        && ssl.to_ascii_lowercase().parse() != Ok(transport == Transport::Tls)
+        && parse_bool(&ssl) != Some(transport == Transport::Tls)
     {
         return Err(ConnectError::invalid(
             "the URL option `ssl` contradicts the scheme: \

@@ -4,16 +4,17 @@
 //! apply to it and to all code that interprets a [`Url`]:
 //!
 //! * Anything unrecognized is rejected. Ignoring a misspelled option could put locks in the wrong
-//!   namespace.
+//!   namespace. Only the options in [`irrelevant`] are ignored.
 //! * An error never quotes the URL, because any part of it could be a misplaced password.
 //!
 //! Start at [`Url::parse`]. [`cleanup`] removes what copying adds to a URL, and [`dialects`]
-//! translates the forms of other Redis clients, so that a backend sees only one spelling.
+//! translates the forms of other clients, so that a backend sees only one spelling.
 
 mod cleanup;
 #[cfg(feature = "network")]
 pub mod default_port;
 mod dialects;
+mod irrelevant;
 mod scheme;
 #[cfg(test)]
 mod tests;
@@ -30,8 +31,18 @@ pub use scheme::{BackendKind, Topology, Transport};
 use crate::duration;
 use crate::error::ConnectError;
 
+/// Leaves room for an access token as the password.
+const MAX_URL_BYTES: usize = 64 << 10;
+
 /// The options of every backend.
-const CLIENT_OPTIONS: [&str; 4] = ["lease", "unavailable_after", "namespace", "name"];
+const CLIENT_OPTIONS: [&str; 6] = [
+    "lease",
+    "unavailable_after",
+    "namespace",
+    "name",
+    "user",
+    "password",
+];
 
 pub const TLS_OPTIONS: [&str; 6] = [
     "ca",
@@ -73,10 +84,18 @@ struct QueryOption {
     position: usize,
     name: String,
     value: String,
+    /// If so, this can be the rest of a password that contains an unescaped `&`.
+    follows_password: bool,
 }
 
 impl Url {
     pub fn parse(text: &str) -> Result<Self, ConnectError> {
+        if text.len() > MAX_URL_BYTES {
+            return Err(ConnectError::invalid(format!(
+                "invalid URL of {} bytes: expected at most {MAX_URL_BYTES} bytes",
+                text.len()
+            )));
+        }
         let text = clean(text);
         if cleanup::has_comment(&text) {
             return Err(ConnectError::invalid(
@@ -111,7 +130,6 @@ impl Url {
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
 
         let segments = path.split('/').filter(|segment| !segment.is_empty());
-        let options = query.split('&').filter(|option| !option.is_empty());
         let mut url = Self {
             scheme: scheme.to_owned(),
             user: decode_non_empty(user)?,
@@ -123,10 +141,7 @@ impl Url {
             path: segments.map(decode).collect::<Result<_, _>>()?,
             #[cfg(feature = "any-tls")]
             tls_config: None,
-            options: options
-                .zip(1..)
-                .map(|(text, position)| QueryOption::parse(text, position))
-                .collect::<Result<_, _>>()?,
+            options: QueryOption::parse_all(query)?,
         };
         dialects::translate(&mut url)?;
         Ok(url)
@@ -151,6 +166,23 @@ impl Url {
         })
     }
 
+    /// Like [`Url::take_option`], for a boolean.
+    #[cfg(any(
+        feature = "driver",
+        feature = "postgres",
+        all(feature = "any-tls", feature = "network")
+    ))]
+    pub fn take_bool(&mut self, name: &str) -> Result<Option<bool>, ConnectError> {
+        let invalid = || {
+            ConnectError::invalid(format!(
+                "invalid URL option `{name}`: expected true or false"
+            ))
+        };
+        self.take_option(name)
+            .map(|text| parse_bool(&text).ok_or_else(invalid))
+            .transpose()
+    }
+
     /// Like [`Url::take_option`], for an option with a fixed set of values.
     #[cfg(feature = "postgres")]
     pub fn take_choice<T: Copy>(
@@ -161,7 +193,7 @@ impl Url {
         let Some(text) = self.take_option(name) else {
             return Ok(None);
         };
-        let choice = choices.iter().find(|(label, _)| *label == text);
+        let choice = choices.iter().find(|(label, _)| label.eq_ignore_ascii_case(&text));
         choice.map(|&(_, value)| Some(value)).ok_or_else(|| {
             let labels: Vec<_> = choices.iter().map(|&(label, _)| label).collect();
             ConnectError::invalid(format!(
@@ -197,7 +229,7 @@ impl Url {
                 "`tls_config` needs a URL with a TLS scheme, such as rediss://",
             ));
         }
-        let Some(QueryOption { position, name, .. }) = self.options.first() else {
+        let Some(option @ QueryOption { position, name, .. }) = self.options.first() else {
             return Ok(());
         };
         if TLS_OPTIONS.contains(&name.as_str()) {
@@ -205,24 +237,59 @@ impl Url {
                 "the URL option `{name}` needs a TLS scheme, and can be given only once"
             )));
         }
-        let expected = [&CLIENT_OPTIONS, backend_options].concat().join(", ");
-        Err(ConnectError::invalid(format!(
-            "URL option number {position} is unknown, repeated or not valid for this scheme: \
-             expected one of {expected}",
-        )))
+        let valid = [&CLIENT_OPTIONS, backend_options].concat();
+        Err(ConnectError::invalid(match option.resembles(&valid) {
+            Some(known) if known == name => format!("the URL sets `{name}` more than once"),
+            Some(known) => format!("unknown URL option `{name}`: did you mean `{known}`?"),
+            None => format!(
+                "URL option number {position} is unknown, repeated or not valid for this scheme: \
+                 expected one of {}",
+                valid.join(", ")
+            ),
+        }))
     }
 }
 
 impl QueryOption {
-    fn parse(text: &str, position: usize) -> Result<Self, ConnectError> {
-        let (name, value) = text.split_once('=').ok_or_else(|| {
-            ConnectError::invalid("a URL option has no value: expected a pair such as lease=30s")
-        })?;
-        Ok(Self {
-            position,
-            name: name.to_ascii_lowercase(),
-            value: decode(value)?,
-        })
+    fn parse_all(query: &str) -> Result<Vec<Self>, ConnectError> {
+        let (mut options, mut follows_password) = (Vec::new(), false);
+        for text in query.split('&').filter(|option| !option.is_empty()) {
+            let (name, value) = text.split_once('=').ok_or_else(|| {
+                ConnectError::invalid(
+                    "a URL option has no value: expected a pair such as lease=30s",
+                )
+            })?;
+            let name = name.to_ascii_lowercase();
+            let is_password = name.ends_with("password");
+            options.push(Self {
+                position: options.len() + 1,
+                name,
+                value: decode(value)?,
+                follows_password,
+            });
+            follows_password |= is_password;
+        }
+        Ok(options)
+    }
+
+    /// Returns the valid option that this one repeats or misspells. Its name is then no secret.
+    fn resembles<'a>(&self, valid: &[&'a str]) -> Option<&'a str> {
+        if self.follows_password || !self.name.chars().all(|c| c.is_ascii_graphic()) {
+            return None;
+        }
+        let distance = |known: &&str| strsim::osa_distance(&self.name, known);
+        let is_close = |known: &&str| distance(known) <= (known.len() / 3).clamp(1, 2);
+        valid.iter().copied().filter(is_close).min_by_key(distance)
+    }
+}
+
+/// Parses the spellings of a boolean that URLs and templates use.
+pub fn parse_bool(text: &str) -> Option<bool> {
+    let is_any = |words: [&str; 4]| words.iter().any(|it| it.eq_ignore_ascii_case(text.trim()));
+    if is_any(["true", "yes", "on", "1"]) {
+        Some(true)
+    } else {
+        is_any(["false", "no", "off", "0"]).then_some(false)
     }
 }
 

@@ -24,7 +24,7 @@ fn parses_each_duration_once() {
 
 #[test]
 fn rejects_malformed_durations() {
-    for value in ["5", "s", "99999999999h"] {
+    for value in ["", "s", "99999999999h"] {
         let mut url = Url::parse(&format!("memory://?lease={value}")).unwrap();
         assert!(url.take_duration("lease").is_err(), "{value}");
     }
@@ -36,6 +36,43 @@ fn rejects_unused_options() {
     assert!(url.reject_unused_options(&[]).is_err());
     assert_eq!(url.take_option("a").as_deref(), Some("1"));
     assert_eq!(url.reject_unused_options(&[]), Ok(()));
+}
+
+#[test]
+fn names_an_unknown_option_unless_it_could_be_a_secret() {
+    for (query, message) in [
+        ("leese=1s", "`leese`: did you mean `lease`?"),
+        ("name-space=a", "`name-space`: did you mean `namespace`?"),
+        ("pasword=sesame", "`pasword`: did you mean `password`?"),
+        ("socket_timeout=1&sesame=1", "number 2 is unknown"),
+        ("password=a&leese=b", "number 2 is unknown"),
+        ("keyPrefix=a", "number 1 is unknown"),
+        ("user=a&user=b", "`user` more than once"),
+    ] {
+        let url = Url::parse(&format!("redis://h?{query}")).unwrap();
+        let error = url.reject_unused_options(&[]).unwrap_err().to_string();
+        assert!(
+            error.contains(message) && !error.contains("sesame"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn postgres_keeps_its_connect_timeout() {
+    let mut url = Url::parse("postgres://h/d?connect_timeout=7").unwrap();
+    assert_eq!(url.take_option("connect_timeout").as_deref(), Some("7"));
+}
+
+#[test]
+fn rejects_an_oversized_url() {
+    let url = format!("redis://:{}@h", "p".repeat(MAX_URL_BYTES - 11));
+    assert!(Url::parse(&url).is_ok());
+    let error = Url::parse(&(url + "/")).err().unwrap().to_string();
+    assert_eq!(
+        error,
+        "invalid URL of 65537 bytes: expected at most 65536 bytes"
+    );
 }
 
 /// Everything that a backend can read from a URL.
@@ -93,6 +130,24 @@ fn translates_the_forms_of_other_clients() {
     for (foreign, native) in [
         ("REDISS://h?LEASE=5s ", "rediss://h?lease=5s"),
         ("redis://h?protocol=3", "redis://h"),
+        ("redis://h?protocol=2&ssl=0", "redis://h"),
+        ("redis://h/0?password=p%26w\n", "redis://:p&w@h/0"),
+        ("redis://h?username=u&password=p", "redis://u:p@h"),
+        ("redis://:p@h?password=q", "redis://:p@h"),
+        ("redis://h?password=", "redis://h"),
+        (
+            "redis://h?socket_timeout=15&max_connections=20",
+            "redis://h",
+        ),
+        ("redis://h?decode_responses=True&db=1", "redis://h?db=1"),
+        ("redis://h?socket_keepalive=1&connectTimeout=5", "redis://h"),
+        ("postgres://h/d?user=u&pool_max_conns=9", "postgres://u@h/d"),
+        (
+            "mysql://h/d?parseTime=true&connect_timeout=5",
+            "mysql://h/d",
+        ),
+        ("etcd://h?user=u&password=p&dial-timeout=5s", "etcd://u:p@h"),
+        ("zookeeper://u@h?password=p", "zookeeper://u:p@h"),
         ("rediss://h/?protocol=RESP3&ssl=True", "rediss://h"),
         ("redis://h?database=2&clientName=a", "redis://h?db=2&name=a"),
         ("rediss://h?ssl_ca_certs=a", "rediss://h?ca=a"),
@@ -141,7 +196,9 @@ fn urls_and_config_accept_the_same_durations() {
         ("5min", Some(300_000)),
         ("+5s", Some(5000)),
         ("4294967295h", Some(4_294_967_295 * 3_600_000)),
-        ("5", None),
+        ("5", Some(5000)),
+        (".5", Some(500)),
+        ("1h30", None),
         ("5M", None),
         ("-1s", None),
         ("1,5s", None),

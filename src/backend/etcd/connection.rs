@@ -26,6 +26,7 @@ use super::proto::{
     ResponseHeader, WatchRequest, WatchResponse,
 };
 use super::window::Window;
+use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::ephemeral::Change;
 use crate::backend::ephemeral::transport::{
     Connected, Credentials, Dialer, Liveness, Protocol, connection_lost, transport_error,
@@ -224,6 +225,7 @@ impl Connection {
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<()> {
         let login = credentials.login().await?;
+        let whitespace = TrailingWhitespace::of(&login.password);
         let request = AuthenticateRequest {
             name: login.user,
             password: login.password,
@@ -232,7 +234,7 @@ impl Connection {
             Ok(AuthenticateResponse { token }) => token.parse::<AsciiMetadataValue>().ok(),
             // Lets an operator deploy credentials before enabling authentication.
             Err(status) if error::is_auth_disabled(&status) => None,
-            Err(status) => return Err(error::classify(status)),
+            Err(status) => return Err(whitespace.explain(error::classify(status))),
         };
         if let Some(header) = &mut header {
             header.set_sensitive(true);

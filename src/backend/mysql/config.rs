@@ -54,10 +54,6 @@ impl Config {
                  (enable semisynchronous replication on the server)",
             ));
         }
-        // Common in applications' URLs. Names are sent as bytes and the client always reconnects.
-        for irrelevant in ["charset", "collation", "reconnect"] {
-            url.take_option(irrelevant);
-        }
         for name in ["ca", "cert", "key"] {
             url.rename_option(&format!("ssl-{name}"), name);
             url.rename_option(&format!("ssl_{name}"), name);

@@ -11,6 +11,7 @@ use super::config::Config;
 use super::connection::{Connection, MAX_PACKET_BYTES};
 use super::error::{self, classify};
 use super::{previous_session, schema};
+use crate::backend::credentials::TrailingWhitespace;
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
@@ -86,6 +87,7 @@ async fn authenticate(config: &Config, host: &HostPort, address: SocketAddr) -> 
         }
         None => (None, None),
     };
+    let whitespace = TrailingWhitespace::of(password.as_deref().unwrap_or_default());
     let options = OptsBuilder::default()
         .ip_or_hostname(&host.host)
         .resolved_ips(Some([address.ip()]))
@@ -111,7 +113,7 @@ async fn authenticate(config: &Config, host: &HostPort, address: SocketAddr) -> 
             return Ok(conn);
         }
         // The server has completed the handshake.
-        Ok(Err(error @ Error::Server(_))) => return Err(classify(error)),
+        Ok(Err(error @ Error::Server(_))) => return Err(whitespace.explain(classify(error))),
         Ok(Err(error)) => classify(error),
         Err(_) => error::unsupported_authentication("the account's plugin is not supported"),
     };

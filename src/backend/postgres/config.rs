@@ -9,7 +9,7 @@ use crate::backend::credentials::PasswordSource;
 use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::url::{HostPort, Url, default_port, fixed_password};
+use crate::url::{HostPort, Url, default_port};
 
 const DEFAULT_PORT: u16 = default_port::POSTGRES;
 const DEFAULT_USER: &str = "postgres";
@@ -30,8 +30,6 @@ pub const OPTIONS: &[&str] = &[
     "connect_timeout",
     "application_name",
     "options",
-    "user",
-    "password",
     "target_session_attrs",
     "gssencmode",
     "sslnegotiation",
@@ -76,15 +74,12 @@ impl Config {
         }
         let connect_timeout = take_connect_timeout(url)?;
         // Prisma's name for a transaction pooler.
-        let is_pooled = url.take_choice("pgbouncer", &[("true", true), ("false", false)])?;
+        let is_pooled = url.take_bool("pgbouncer")?;
         take_redundant_options(url)?;
         let startup = take_startup_options(url, &options.client_id)?;
         Ok(Self {
             hosts,
-            password: options
-                .password
-                .clone()
-                .or(url.take_option("password").map(fixed_password).map(PasswordSource::Url)),
+            password: options.password.clone(),
             encryption: Encryption::from_url(url, startup.get_channel_binding())?,
             startup,
             policy: ConnectionPolicy::for_lease(options.lease),
@@ -99,7 +94,7 @@ fn take_startup_options(
     url: &mut Url,
     client_id: &str,
 ) -> Result<tokio_postgres::Config, ConnectError> {
-    let user = url.user.clone().or_else(|| url.take_option("user"));
+    let user = url.user.clone();
     let channel_binding = url.take_choice(
         "channel_binding",
         &[

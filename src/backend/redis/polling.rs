@@ -23,10 +23,8 @@ impl Polling {
             decision: Arc::default(),
             is_cluster: topology == Topology::Cluster,
         };
-        if let Some(value) = url.take_option("polling") {
-            polling.decide(value.parse().map_err(|_| {
-                ConnectError::invalid("invalid URL option `polling`: expected true or false")
-            })?);
+        if let Some(is_enabled) = url.take_bool("polling")? {
+            polling.decide(is_enabled);
         }
         Ok(polling)
     }

@@ -14,6 +14,7 @@ use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
 use super::error::{UNSUPPORTED_VERSION, classify, explain_refused_wait};
 use super::scripts;
+use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::credentials::{Credentials, PasswordSource};
 use crate::protocol::{BackendError, Cause, Result, Strings};
 use crate::runtime::{self, send_now};
@@ -53,6 +54,7 @@ impl RawConnection {
             Some(source) => Some(source.credentials(config.user.as_deref()).await?),
             None => None,
         };
+        let whitespace = TrailingWhitespace::of(credentials.as_ref().map_or("", |it| &it.password));
         let endpoint = Endpoint::resolve(config).await;
         let endpoint = endpoint.map_err(|error| {
             BackendError::transient(error.to_string()).with_cause(Cause::from(&error))
@@ -63,15 +65,13 @@ impl RawConnection {
             match (error.cause(), &config.password) {
                 // HELLO carries the password, so Valkey replies NOAUTH if HELLO is disabled.
                 (Cause::PasswordRequired, Some(_)) => BackendError::permanent(UNSUPPORTED_VERSION),
-                (
-                    Cause::WrongPassword,
-                    Some(PasswordSource::Function(_) | PasswordSource::Provider(_)),
-                ) => error.map_message(|_| {
+                (Cause::WrongPassword, Some(PasswordSource::Url(_))) => whitespace.explain(error),
+                (Cause::WrongPassword, Some(_)) => whitespace.explain(error.map_message(|_| {
                     format!(
                         "{text} (check the user, and whether the password that the application \
                          supplies is wrong or has expired)"
                     )
-                }),
+                })),
                 _ => error,
             }
         })?;

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::config::{Address, SentinelConfig, ServerConfig};
 use super::driver::{CONNECT_TIMEOUT, Subscription};
 use super::raw_connection::RawConnection;
+use crate::backend::credentials::{PasswordSource, TrailingWhitespace};
 use crate::protocol::{BackendError, Cause, Result};
 use crate::url::HostPort;
 
@@ -151,7 +152,12 @@ fn add_context(error: BackendError, config: &ServerConfig) -> BackendError {
             BackendError::permanent(format!("the server is not a Sentinel ({advice})")).at(sentinel)
         }
         Cause::PasswordRequired => authentication_failed("NOAUTH"),
-        Cause::WrongPassword => authentication_failed("WRONGPASS"),
+        Cause::WrongPassword => match &config.password {
+            Some(PasswordSource::Url(password)) => {
+                TrailingWhitespace::of(&password()).explain(authentication_failed("WRONGPASS"))
+            }
+            _ => authentication_failed("WRONGPASS"),
+        },
         _ => error.at(&format!("Sentinel {sentinel}")),
     }
 }

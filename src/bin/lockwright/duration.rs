@@ -4,17 +4,9 @@ use std::time::Duration;
 
 use lockwright::cli_support::{EXPECTED_DURATION, parse_duration};
 
-/// Parses the library's syntax, or bare seconds as `flock` does. clap adds the flag and the value
-/// to the error.
+/// Parses the library's syntax. clap adds the flag and the value to the error.
 pub fn parse(text: &str) -> Result<Duration, &'static str> {
-    let text = text.trim();
-    let is_number = !text.is_empty() && text.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let duration = if is_number {
-        parse_duration(&format!("0{text}s")) // the zero completes `.5`
-    } else {
-        parse_duration(text)
-    };
-    duration.ok_or(EXPECTED_DURATION)
+    parse_duration(text).ok_or(EXPECTED_DURATION)
 }
 
 /// Formats the two largest units, such as `4m 13s`.

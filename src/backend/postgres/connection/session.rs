@@ -8,6 +8,7 @@ use tokio_postgres::AsyncMessage;
 use tokio_postgres::config::SslMode;
 
 use super::socket::{Socket, SocketState};
+use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::postgres::config::Config;
 use crate::backend::postgres::error::{StartupError, classify};
 use crate::backend::postgres::events::EventSink;
@@ -48,11 +49,13 @@ impl Session {
     ) -> Result<Self, StartupError> {
         let mut startup = config.startup.clone();
         startup.ssl_mode(ssl_mode);
+        let mut whitespace = TrailingWhitespace::default();
         if let Some(source) = &config.password {
             let credentials = source.credentials(None).await?;
             if let Some(user) = credentials.user {
                 startup.user(user);
             }
+            whitespace = TrailingWhitespace::of(&credentials.password);
             startup.password(credentials.password);
         }
         #[cfg(feature = "any-tls")]
@@ -70,7 +73,14 @@ impl Session {
         let tls = tokio_postgres::NoTls;
 
         let state = socket.state();
-        let (client, mut connection) = startup.connect_raw(socket, tls).await?;
+        let (client, mut connection) = startup.connect_raw(socket, tls).await.map_err(|error| {
+            let is_from_server = error.as_db_error().is_some();
+            let mut failure = StartupError::from(error);
+            if is_from_server {
+                failure.error = whitespace.explain(failure.error);
+            }
+            failure
+        })?;
         let io = async move {
             loop {
                 match poll_fn(|cx| connection.poll_message(cx)).await {

@@ -12,6 +12,7 @@ use super::error::Error;
 use super::session_info::SessionInfo;
 use super::settings::Settings;
 use super::wire::{AUTH_XID, Encoder, OpCode, PING_XID, REQUEST_HEADER_BYTES};
+use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::ephemeral::transport::{Connected, Protocol};
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
@@ -111,6 +112,12 @@ impl Protocol for Connector {
                 continue;
             };
             Self::authenticate(&mut socket, login.as_deref()).await?;
+            // The server accepts any password, and a wrong one shows only in denied requests.
+            if let Some(problem) =
+                login.as_deref().and_then(|it| TrailingWhitespace::of(it).describe())
+            {
+                crate::telemetry::suspicious_password(problem);
+            }
             let Connected { client, driver } =
                 socket.into_client(member, session, self.last_zxid(), &self.settings);
             self.previous = Some(client.clone());
