@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockwright::Client;
+use lockwright::{Client, LockError, Owner};
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::spawn;
@@ -134,6 +134,50 @@ async fn distinguishes_clients_with_the_same_name() -> Result {
     browser.wait_for("#holds li:last-child", "web #").await?;
     assert!(!browser.has_text("#holds", "null").await?);
     browser.close().await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn names_the_client_of_each_owner_and_leaves_caches_out_of_waits() -> Result {
+    let server = Server::start();
+    let url = server.url() + "?namespace=shop";
+    let dashboard = Dashboard::start(&url).await?;
+    let connect = async |n| Client::connect(&url).name(format!("host-{n}")).await;
+    let hosts = [connect(1).await?, connect(2).await?, connect(3).await?];
+    let acquire = |host: usize, request: u32, name| {
+        let (owner, lock) = (
+            Owner::from(format!("request-{request}")),
+            hosts[host].lock(name),
+        );
+        spawn(async move { owner.scope(lock).await })
+    };
+    let _account = acquire(0, 1001, "account").await??;
+    // The owner that waits on host-2 holds this on host-3.
+    let _basket = acquire(2, 1002, "basket").await??;
+    let cache = hosts[1].cache::<u32>("prices", 10);
+    cache.get("boots", async { Ok::<_, LockError>(80) }).await?;
+    for (host, request) in [(1, 1002), (2, 1003)] {
+        acquire(host, request, "account");
+        wait_for_waiters(&hosts[0], "account", host).await;
+    }
+
+    let browser = dashboard.open("/#/account").await?;
+    browser.wait_for("#server", "namespace shop").await?;
+    browser.wait_for("#holds", "host-1").await?;
+    browser.wait_for("#queue li:first-child", "host-2").await?;
+    browser.wait_for("#queue li:last-child", "host-3").await?;
+    browser.wait_for("#list", " waits for account").await?;
+    browser.wait_for("#list", "1 cached key · host-2").await?;
+    assert!(!browser.has_text("#list", "host-2 waits").await?);
+    browser.click("#holds button").await?;
+    browser
+        .wait_for("#ask", "host-1 loses the lock now.host-2 acquires it.")
+        .await?;
+    browser.close().await?;
+
+    let overview = request(dashboard.port, "GET /overview", JSON, "").await?;
+    assert!(!overview.body.contains("request-100"), "{}", overview.body);
+    Ok(())
 }
 
 #[cfg(feature = "zookeeper")]
@@ -392,7 +436,7 @@ async fn shows_nested_runs_caches_kept_holds_and_labels() -> Result {
     let client = Client::connect(fixture.server.url()).name("web").await?;
     let cache = client.cache::<u32>("prices", 5000);
     for key in 0..5000 {
-        let load = async { Ok::<_, lockwright::LockError>(key) };
+        let load = async { Ok::<_, LockError>(key) };
         cache.get(&key.to_string(), load).await?;
     }
     let nightly = fixture.client.lock("nightly").await?;

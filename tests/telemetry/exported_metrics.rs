@@ -109,3 +109,18 @@ async fn cache_counts_lookups_and_invalidations_but_no_lost_lock() -> Result {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn cache_label_has_no_control_characters() -> Result {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    let client = Client::connect("memory://").await?;
+    client.cache("é\r\x1b[2J", 1).get_with("a", || async { anyhow::Ok(1) }).await?;
+    let text = recorder.handle().render();
+    assert!(
+        text.contains("cache=\"é") && text.contains("u{1b}[2J"),
+        "{text}"
+    );
+    assert!(!text.contains(['\r', '\x1b']), "{text:?}");
+    Ok(())
+}

@@ -34,6 +34,12 @@ impl Metrics {
         const HITS: &str = "lockwright_cache_hits_total";
         const MISSES: &str = "lockwright_cache_misses_total";
         const INVALIDATIONS: &str = "lockwright_cache_invalidations_total";
+        // An exporter passes control characters on to terminals and dashboards.
+        let escape = |c: char| match c.is_control() {
+            true => c.escape_unicode().to_string(),
+            false => c.to_string(),
+        };
+        let cache: Arc<str> = cache.chars().map(escape).collect::<String>().into();
         describe_counter!(HITS, "Lookups that were served from memory");
         describe_counter!(MISSES, "Lookups that found no valid value");
         describe_counter!(INVALIDATIONS, "Cached values that were removed, by reason");

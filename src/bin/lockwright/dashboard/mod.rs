@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::middleware::from_fn_with_state;
 use gethostname::gethostname;
-use lockwright::Client;
+use lockwright::{Client, cli_support};
 use tokio::net::TcpListener;
 
 use crate::exit::{self, CliError, Result};
@@ -17,12 +17,14 @@ use crate::output;
 use access::Access;
 use handoffs::HandoffHistory;
 use jobs::Jobs;
+use owners::OwnerIds;
 use poller::Poller;
 use routes::AppState;
 
 mod access;
 mod handoffs;
 mod jobs;
+mod owners;
 mod poller;
 mod routes;
 mod trend;
@@ -57,6 +59,8 @@ impl Dashboard {
 
         let router = routes::router(AppState {
             backend_label: backend_label(url).to_owned(),
+            namespace: cli_support::namespace(url)?,
+            owner_ids: OwnerIds::default(),
             poller: Poller::spawn(client.clone()),
             handoffs: HandoffHistory::subscribe(url),
             jobs: Jobs::default(),

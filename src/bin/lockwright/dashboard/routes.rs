@@ -1,5 +1,6 @@
 //! The page and its JSON API.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 use super::access;
 use super::handoffs::{self, Bucket, HandoffHistory};
 use super::jobs::Jobs;
+use super::owners::OwnerIds;
 use super::poller::Poller;
 use super::trend::Trend;
 use crate::analysis::{Deadlock, Report};
@@ -25,6 +27,8 @@ use crate::slots::Job;
 pub struct AppState {
     pub client: Client,
     pub backend_label: String,
+    pub namespace: String,
+    pub owner_ids: OwnerIds,
     pub poller: Poller,
     pub handoffs: HandoffHistory,
     pub jobs: Jobs,
@@ -55,11 +59,14 @@ struct LocksResponse<'a> {
     /// The age of the snapshot in milliseconds.
     age: u64,
     server: String,
+    namespace: &'a str,
     read_only: bool,
     #[serde(rename = "past")]
     handoffs: Vec<Bucket>,
     trends: [Trend; 2],
     locks: Vec<&'a Report>,
+    /// By ticket.
+    owner_ids: BTreeMap<&'a str, String>,
     groups: Vec<Group<'a>>,
     deadlocks: &'a [Deadlock],
 }
@@ -80,6 +87,8 @@ async fn list(state: Arc<AppState>, group: fn(&[Report]) -> Grouped) -> Result<R
         now: since_epoch.unwrap_or_default().as_millis() as u64,
         age: snapshot.taken_at.elapsed().unwrap_or_default().as_millis() as u64,
         server: state.backend_label.clone(),
+        namespace: &state.namespace,
+        owner_ids: state.owner_ids.by_ticket(&locks),
         read_only: state.read_only,
         trends: handoffs::trends(&handoffs),
         handoffs,

@@ -31,7 +31,7 @@ function span(ms) {
 // ---- What the server said, and what it means ----
 
 let now = 0, locks = new Map, waits = new Map, names = new Map, groups = [], circles = [], past = [], trends = [], heard = 0, lost = '', server = '', age = 0
-let readOnly = false, jobs = [], jobsError = ''
+let readOnly = false, ownerIds = {}, jobs = [], jobsError = ''
 const opened = Date.now()
 const normal = new Set(JSON.parse(localStorage.getItem('lockwright normal') ?? '[]'))
 
@@ -40,15 +40,18 @@ function take(data) {
   now = Math.abs(data.now - now - 1000) < 500 ? now + 1000 : data.now
   past = data.past ?? []
   trends = data.trends
-  server = data.server ?? ''
+  server = (data.server ?? '') + (data.namespace ? ` · namespace ${data.namespace}` : '')
+  ownerIds = data.owner_ids
   age = data.age
   readOnly = data.read_only
   const someone = reader(data.locks.flatMap(lock => lock.holders.concat(lock.waiters)))
   locks = new Map
-  waits = new Map                                   // client: the locks that it waits for
+  waits = new Map                                   // actor: the locks that it waits for
   for (const lock of data.locks) {
     locks.set(lock.name, lock)
     lock.holds = lock.holders.map(someone)
+    // A cache gives up its entries whatever its client waits for.
+    if (lock.cache) for (const hold of lock.holds) if (hold.read) delete hold.actor
     lock.queue = lock.waiters.map(someone)
     lock.first = Infinity                           // since when the longest wait lasts
     lock.moved = 0                                  // when it was last handed over
@@ -56,7 +59,7 @@ function take(data) {
     for (const hold of lock.holds) if (hold.since > lock.moved) lock.moved = hold.since
     for (const wait of lock.queue) {
       if (wait.since < lock.first) lock.first = wait.since
-      waits.get(wait.client)?.push(lock) ?? waits.set(wait.client, [lock])
+      waits.get(wait.actor)?.push(lock) ?? waits.set(wait.actor, [lock])
     }
   }
   circles = data.deadlocks.map(({ since, cycle }) => Object.assign(cycle.map(step =>
@@ -73,7 +76,8 @@ function take(data) {
 }
 
 const shortName = client => client.replace(/-[0-9a-f]{16}(\/kept)?$/, '')
-const identity = info => info.owner ?? JSON.stringify([info.client, info.task, info.label])
+const actorOf = info => ownerIds[info.ticket] ?? JSON.stringify([info.client, info.task, info.label])
+const identity = info => JSON.stringify([info.client, actorOf(info)]) // an owner can act through several clients
 const groupOf = name => locks.get(groups.find(group => name.startsWith(group.name + ':'))?.row)
 const keysOf = group => many(group.keys, group.is_cache ? 'cached key' : 'read lock')
 const labelled = one => one.label ? `${one.client} “${one.label}”` : one.client
@@ -84,10 +88,11 @@ function reader(tickets) {
   names = new Map
   for (const info of tickets) {
     info.id = identity(info)
+    info.actor = actorOf(info)
     names.set(info.id, oldNames.get(info.id))
   }
   const taken = new Set(names.values())
-  return ({ id, ticket, client, task, owner, label, since, left, permits, is_read: read }) => {
+  return ({ id, actor, ticket, client, task, owner, label, since, left, permits, is_read: read }) => {
     let name = names.get(id)
     if (!name) {
       const short = shortName(client), base = `${short} #${task ?? owner ?? client.replace('/kept', '').slice(-4)}`
@@ -97,7 +102,7 @@ function reader(tickets) {
       taken.add(name)
     }
     // Waiters, and servers without leases, have no `left`.
-    return { client: name, label, ticket, since, until: left === null ? undefined : now + left, permits, read, kept: client.endsWith('/kept') }
+    return { client: name, actor, label, ticket, since, until: left === null ? undefined : now + left, permits, read, kept: client.endsWith('/kept') }
   }
 }
 
@@ -106,8 +111,8 @@ const queued = lock => lock.queue.length
 const used = lock => lock.holds.reduce((sum, hold) => sum + (hold.permits ?? 1), 0)
 
 /// The lock that a holder of `lock` itself waits for, and not just now.
-const beyond = (lock, { client }) => waits.get(client)?.find(other =>
-  other !== lock && other.queue.some(wait => wait.client === client && now - wait.since >= NOTABLE))
+const beyond = (lock, { actor }) => waits.get(actor)?.find(other =>
+  other !== lock && other.queue.some(wait => wait.actor === actor && now - wait.since >= NOTABLE))
 
 function holder(lock) {
   if (lock.group) return `${keysOf(lock.group)} · ${count(lock) > 1 ? many(count(lock), 'client') : lock.holds[0].client}`
