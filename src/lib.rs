@@ -2,12 +2,13 @@
 //! style of Redisson.
 //!
 //! Waiters are woken through pub/sub, a watchdog renews each lease, and every grant carries a
-//! fencing token. The same API runs on PostgreSQL, MySQL, etcd and ZooKeeper, and in memory for
-//! tests.
+//! fencing token. It also runs on PostgreSQL, MySQL, etcd and ZooKeeper, and in memory for tests.
+//! Some backends lack some features, which `docs/choosing.md` lists.
 //!
 //! # Getting started
 //!
-//! Create one [`Client`] per process, name a [`Lock`], and run work under it or get a [`Guard`]:
+//! Create one [`Client`] per process, name a [`Lock`], and [`call`](Lock::call) work under it. A
+//! [`Guard`] covers the rest, and [one table](Lock#running-work-under-a-lock) compares all the ways.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -32,14 +33,14 @@
 //!
 //! [`Connect`] lists the URL schemes and options. Synchronous code can use [`block_on`]. The manual
 //! is part of the crate's source: start at `README.md`, and see `docs/guarantees.md` for the exact
-//! guarantees.
+//! guarantees. `examples/README.md` lists the examples; start with `examples/tour.rs`.
 //!
 //! # Choosing a primitive
 //!
 //! | Need | Use |
 //! |---|---|
 //! | Mutual exclusion | [`Client::lock`] |
-//! | Re-entry in recursive calls | [`Lock::call`], [`Lock::with`], [`Lock::blocking_call`] |
+//! | Re-entry in recursive calls | [`Lock::call`], or [`Lock::blocking_call`] in synchronous code |
 //! | Re-entry across tasks and processes | [`Owner::scope`] |
 //! | FIFO order among waiters | [`Client::fair_lock`] |
 //! | Many readers or one writer | [`Client::rw_lock`] |

@@ -11,11 +11,41 @@ use crate::error::{LockError, WithError};
 use crate::runtime::block_on;
 
 impl Lock {
-    /// Acquires the lock, runs fallible `work`, and releases it. The lock is reentrant within
-    /// `work`, as described for [`with`](Lock::with).
+    /// Acquires the lock, runs fallible `work`, and releases it. This is the usual way to lock:
+    /// see [the alternatives](Lock#running-work-under-a-lock).
     ///
     /// Use [`timeout`](Lock::timeout) to limit the wait for the lock, or
     /// [`try_call`](Lock::try_call) to skip the work if the lock is held.
+    ///
+    /// # Re-entry
+    ///
+    /// Code that `work` awaits re-enters the lock without a request, through any method, on any
+    /// `Lock` with the same client and name. To that code, the lock appears free:
+    ///
+    /// * Sibling futures, such as the branches of a `join!`, still exclude each other.
+    /// * A bare [`Guard`] is not reentrant. Each further level needs `call`, or [`Guard::run`] on the
+    ///   re-entered guard.
+    /// * A read can be nested in a write, or in a read even while a writer waits. A write nested in
+    ///   a read fails with [`LockError::Deadlock`], unless a caller writes and no sibling reads.
+    /// * A spawned task is a callee only if it is given the [`CallPath`](crate::CallPath).
+    ///   Semaphores are not reentrant.
+    ///
+    /// Futures in the scope of one [`Owner`](crate::Owner) never exclude each other, even here.
+    ///
+    /// # "Type annotations needed" (E0283)
+    ///
+    /// If both the work and its caller use `?`, nothing names the error type. End the work with
+    /// `Ok::<_, MyError>(value)` or `anyhow::Ok(value)`:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let lock = lockwright::Client::connect("memory://").await?.lock("a");
+    /// # async fn query() -> std::io::Result<u32> { Ok(7) }
+    /// let rows = lock.call(async |_| anyhow::Ok(query().await?)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -41,7 +71,7 @@ impl Lock {
     /// }
     ///
     /// async fn withdraw(client: &Client, balance: u32, amount: u32) -> Result<u32, BankError> {
-    ///     let work = |_| async move { balance.checked_sub(amount).ok_or(BankError::Overdrawn) };
+    ///     let work = async |_| balance.checked_sub(amount).ok_or(BankError::Overdrawn);
     ///     client.lock("account:7").call(work).await
     /// }
     /// # #[tokio::main(flavor = "current_thread")]

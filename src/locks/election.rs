@@ -38,7 +38,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// let leader = election.leader().await?;
 /// assert_eq!(leader.as_ref().map(|leader| &*leader.value), Some("10.0.0.7:8080"));
 ///
-/// leadership.run(schedule_jobs()).await?; // resigns afterwards
+/// leadership.with(|_| schedule_jobs()).await?; // resigns afterwards
 /// assert_eq!(election.changed(leader.as_ref()).await?, None);
 /// # Ok(())
 /// # }

@@ -59,10 +59,12 @@ impl Guard {
         }
     }
 
-    /// Runs `work` and then releases the lock. If the lock is lost first, `work` is cancelled.
+    /// Runs a future that does not acquire this lock again, and then releases the lock. If the lock
+    /// is lost first, `work` is cancelled.
     ///
-    /// `work` can re-enter the lock only if this guard is itself a re-entry, or belongs to the
-    /// current [`Owner`]. [`with`](Self::with) always allows it.
+    /// **Acquiring the lock within `work` deadlocks**, unless this guard is itself a re-entry, or
+    /// belongs to the current [`Owner`]. Prefer [`Lock::call`](crate::Lock::call) or
+    /// [`with`](Self::with), which always allow it.
     ///
     /// # Errors
     ///
@@ -171,6 +173,8 @@ impl Guard {
     /// Returns [`Lost`] if the lock was lost before this call. A local handoff sends no request, so
     /// a loss that only the backend knows of is reported to a later task instead.
     ///
+    /// If your error type only has `#[from] LockError`, add `.map_err(LockError::from)` before `?`.
+    ///
     /// # Cancel safety
     ///
     /// The lock is released even if the future is dropped, but not while it is kept unpolled.
@@ -194,7 +198,7 @@ impl Guard {
     ///
     /// The guard keeps its token and any `max_hold` deadline. Call [`lost`](Self::lost) again
     /// afterwards. On a read lock this has no effect. Other clients can read once no guard of this
-    /// holder writes, so an enclosing `with` keeps its write lock.
+    /// holder writes, so an enclosing call keeps its write lock.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The view of a lock that `with` passes to its work.
+//! The view of a lock that `call` passes to its work.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -14,7 +14,8 @@ use crate::error::LockError;
 use crate::protocol::Feature;
 use crate::sync::MutexExt;
 
-/// The fencing token and loss signal of a lock, for the work in [`Lock::with`](crate::Lock::with).
+/// The fencing token and loss signal of a lock, for the work in [`Lock::call`](crate::Lock::call)
+/// and its variants.
 ///
 /// Unlike a [`Guard`], it does not keep the lock. A clone that outlives the work reports the lock
 /// as no longer held.
@@ -105,7 +106,7 @@ impl Held {
     }
 
     /// Completes when the lock is lost or the work has ended. Use it to stop spawned tasks, which
-    /// `with` cannot cancel.
+    /// `call` cannot cancel.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
         let held = self.clone();
         async move {
@@ -146,11 +147,11 @@ impl Held {
     /// # let client = lockwright::Client::connect("memory://").await?;
     /// # async fn send_report() -> Result<(), lockwright::LockError> { Ok(()) }
     /// let report = client.lock("nightly-report");
-    /// let job = report.with(|held| async move {
+    /// let job = report.call(async |held| {
     ///     send_report().await?; // on failure, the lock is released for a retry
     ///     held.keep_for(Duration::from_secs(6 * 3600))
     /// });
-    /// job.await??;
+    /// job.await?;
     /// assert!(report.try_lock().await?.is_none());
     /// # Ok(())
     /// # }

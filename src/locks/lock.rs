@@ -37,15 +37,45 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn main() -> anyhow::Result<()> {
 /// # let client = lockwright::Client::connect("memory://").await?;
+/// # async fn charge_card(_token: i64) -> anyhow::Result<()> { Ok(()) }
 /// let order = client.lock("order:42");
+/// order.call(async |held| charge_card(held.token()).await).await?;
+///
+/// // Where the critical section is not one closure, hold a guard.
 /// let guard = order.lock().await?;
 /// assert!(order.try_lock().await?.is_none());
 /// guard.unlock().await?;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Running work under a lock
+///
+/// Use [`call`](Lock::call), unless another row describes your case. Every method releases the
+/// lock afterwards, and [`timeout`](Lock::timeout) limits the wait of those on `Lock`.
+///
+/// | Method | Choose it to | The work can re-enter | If the lock is lost, the work | Error |
+/// |---|---|---|---|---|
+/// | [`call`](Lock::call) | Run work that returns a `Result` | Yes | Is cancelled | The work's |
+/// | [`try_call`](Lock::try_call) | Skip the work if the lock is held | Yes | Is cancelled | The work's |
+/// | [`call_once`](Lock::call_once) | Run a scheduled job on one host | Yes | Is cancelled | The work's |
+/// | [`call_to_completion`](Lock::call_to_completion) | Change cached data, even if the caller is cancelled | Yes | Continues | The work's |
+/// | [`blocking_call`](Lock::blocking_call) | Lock in synchronous code | Yes | Continues | The work's |
+/// | [`with`](Lock::with) | Run work that cannot fail, or keep its output after a loss | Yes | Is cancelled | [`WithError`] |
+/// | [`try_with_for`](Lock::try_with_for) | Do the same, with `None` after a limit | Yes | Is cancelled | [`WithError`] |
+/// | [`Guard::with`] | Continue from a guard, such as an election's | Yes | Is cancelled | [`WithError`] |
+/// | [`Guard::with_blocking`] | Run CPU-bound work from async code | Yes | Continues | [`WithError`] |
+/// | [`Guard::run`] | Run a future that does not lock this name again | **No** | Is cancelled | [`Lost`] |
+/// | [`lock`](Lock::lock), [`try_lock`](Lock::try_lock) | Store, move, downgrade or detach the [`Guard`] | **No** | Continues | [`LockError`], and [`Lost`] from `unlock` |
+///
+/// The work's error type must implement `From<LockError>`. [`WithError`] and [`Lost`] convert to
+/// [`LockError`], but `?` converts only once, so add `.map_err(LockError::from)` to reach your own
+/// type. In the scope of an [`Owner`], all work can re-enter.
+///
+/// [`WithError`]: crate::WithError
+/// [`Lost`]: crate::Lost
 ///
 /// # Cancel safety
 ///
@@ -93,10 +123,12 @@ impl Lock {
         }
     }
 
-    /// Acquires the lock, waiting for as long as it is held.
+    /// Acquires the lock, waiting for as long as it is held. Choose this over
+    /// [`call`](Lock::call) if the critical section is not one closure.
     ///
     /// A task that already holds the lock deadlocks, and logs a warning, unless the first acquire
-    /// is an enclosing [`with`](Lock::with), or both are in the scope of one [`Owner`].
+    /// is an enclosing `call` or one of its [variants](Lock#running-work-under-a-lock), or both
+    /// are in the scope of one [`Owner`].
     ///
     /// # Errors
     ///
@@ -105,7 +137,7 @@ impl Lock {
     /// * [`LockError::Refused`] if a name or option is invalid, or the backend rejects the request.
     /// * [`LockError::TimedOut`] if the lock has a [`timeout`](Lock::timeout).
     /// * [`LockError::Deadlock`] if upgrading a read lock could deadlock.
-    /// * [`LockError::Lost`] if an enclosing `with` has lost this lock.
+    /// * [`LockError::Lost`] if an enclosing call has lost this lock.
     /// * [`LockError::Closed`] if the client is closed.
     #[doc(alias = "acquire")]
     pub fn lock(&self) -> impl Future<Output = Result<Guard, LockError>> + Send + use<> {
@@ -113,6 +145,7 @@ impl Lock {
     }
 
     /// Attempts to acquire the lock without waiting. Returns `Ok(None)` if it is already held.
+    /// To run a closure, use [`try_call`](Lock::try_call).
     ///
     /// # Errors
     ///
@@ -352,7 +385,7 @@ impl Lock {
         self.acquires().any(|(entry, it)| it.is_reentry(entry))
     }
 
-    /// Returns why an enclosing `with` has lost this lock, if it has.
+    /// Returns why an enclosing call has lost this lock, if it has.
     pub(super) fn enclosing_loss(&self) -> Option<LossReason> {
         self.acquires().find_map(|(entry, acquire)| {
             let (view, is_held) = acquire.enclosing(entry)?;

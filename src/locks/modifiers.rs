@@ -126,7 +126,7 @@ impl Lock {
     /// Limits how long the lock is held: the guard is lost `limit` after it was acquired.
     ///
     /// Use this to keep a hung task from holding a lock indefinitely. It disables local handoff.
-    /// The re-entries of a `with` end together with it.
+    /// The re-entries within a [`call`](Lock::call) end together with it.
     ///
     /// # Examples
     ///

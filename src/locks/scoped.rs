@@ -21,27 +21,15 @@ pub(super) struct Scope {
 }
 
 impl Lock {
-    /// Acquires the lock, runs `work`, and releases it. The lock is reentrant within `work`.
-    ///
-    /// For work that returns a `Result`, [`call`](Lock::call) is more convenient.
-    ///
-    /// Code that `work` awaits re-enters the lock without a request, through `with` or any other
-    /// method, on any `Lock` with the same client and name. To that code, the lock appears free:
-    ///
-    /// * Sibling futures, such as the branches of a `join!`, still exclude each other.
-    /// * A bare [`Guard`] is not reentrant. Each further level needs `with`, or [`Guard::run`] on the
-    ///   re-entered guard.
-    /// * A read can be nested in a write, or in a read even while a writer waits. A write nested in
-    ///   a read fails with [`LockError::Deadlock`], unless a caller writes and no sibling reads.
-    /// * A spawned task is a callee only if it is given the [`CallPath`](crate::CallPath).
-    ///   Semaphores are not reentrant.
-    ///
-    /// Futures in the scope of one [`Owner`](crate::Owner) never exclude each other, even here.
+    /// Like [`call`](Lock::call), for work that cannot fail, or whose output you need even if the
+    /// lock turns out to have been lost. The lock is [reentrant](Lock::call#re-entry) within `work`.
     ///
     /// # Errors
     ///
     /// Returns [`WithError::Acquire`] with any error of [`lock`](Lock::lock). If the lock is lost,
     /// `work` is cancelled and the error is [`WithError::Lost`].
+    ///
+    /// If your error type only has `#[from] LockError`, add `.map_err(LockError::from)` before `?`.
     ///
     /// # Cancel safety
     ///
@@ -56,11 +44,11 @@ impl Lock {
     /// use lockwright::{Lock, LockError};
     ///
     /// async fn post_entry(ledger: &Lock) -> Result<i64, LockError> {
-    ///     Ok(ledger.with(|held| async move { held.token() }).await?)
+    ///     Ok(ledger.with(async |held| held.token()).await?)
     /// }
     ///
     /// let ledger = &client.lock("ledger");
-    /// let close_books = ledger.with(|held| async move {
+    /// let close_books = ledger.with(async |held| {
     ///     assert_eq!(post_entry(ledger).await, Ok(held.token())); // re-enters
     /// });
     /// close_books.await?;
@@ -85,7 +73,10 @@ impl Lock {
     }
 
     /// Like [`with`](Lock::with), but waits at most `limit` for the lock. Returns `Ok(None)` on
-    /// timeout, without calling `work`. A `limit` of zero makes a single attempt.
+    /// timeout, without calling `work`. For fallible work, prefer [`timeout`](Lock::timeout) with
+    /// [`call`](Lock::call), or [`try_call`](Lock::try_call).
+    ///
+    /// A `limit` of zero makes a single attempt.
     ///
     /// # Errors
     ///
@@ -112,7 +103,8 @@ impl Lock {
 }
 
 impl Guard {
-    /// Like [`Lock::with`], for a lock that is already acquired.
+    /// Like [`Lock::with`], for a lock that is already acquired, such as an election's or a resumed
+    /// one. Unlike [`run`](Self::run), it always lets `work` re-enter the lock.
     ///
     /// # Errors
     ///
@@ -132,6 +124,7 @@ impl Guard {
     }
 
     /// Runs blocking or CPU-bound `work` on tokio's blocking pool, and then releases the lock.
+    /// Use this in async code, and [`Lock::blocking_call`] in synchronous code.
     ///
     /// While `work` runs, the client's leases are renewed even if every worker thread is blocked.
     ///
@@ -158,7 +151,7 @@ impl Guard {
     ///
     /// Once the future has been polled, dropping it has no effect: the lock stays held and renewed
     /// until `work` returns, and [`Held::keep_for`] still applies. So do the locks of the enclosing
-    /// `with` calls, which `work` may rely on. Each still ends at its `max_hold`.
+    /// calls, which `work` may rely on. Each still ends at its `max_hold`.
     ///
     /// # Examples
     ///
