@@ -30,9 +30,9 @@ fn total<'a>(ledger: &'a Lock, account: &'a Account) -> BoxFuture<'a, Result<u64
 /// Calls the audit service while holding the lock. An `Owner` carries re-entry across processes.
 async fn close_books(client: &Client, audit_service: &Client) -> Result<()> {
     let owner = Owner::new();
-    let guard = owner.scope(client.lock("ledger")).await?;
     let owner_header = owner.to_string();
-    guard.run(handle_audit(audit_service, &owner_header)).await?
+    let close = client.lock("ledger").call(|_| handle_audit(audit_service, &owner_header));
+    owner.scope(close).await
 }
 
 /// Stands in for an HTTP handler in another process.

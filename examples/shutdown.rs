@@ -12,9 +12,12 @@ mod support;
 
 async fn run_jobs(client: &Client) -> Result<()> {
     loop {
-        let guard = client.lock("jobs").await?;
-        println!("job started");
-        guard.run(tokio::time::sleep(Duration::from_secs(60))).await?;
+        let job = async |_| {
+            println!("job started");
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            anyhow::Ok(())
+        };
+        client.lock("jobs").call(job).await?;
     }
 }
 

@@ -52,7 +52,11 @@ async fn cache(reader: &Client, writer: &Client) -> Result<()> {
 
     // Every cache drops the key before the write starts.
     let write = writer.cache::<u32>("prices", 1000).write("boots");
-    write.with(async |_| database.store(95, SeqCst)).await?;
+    let update = async |_| {
+        database.store(95, SeqCst);
+        Ok(())
+    };
+    write.call(update).await?; // in a request handler, use `call_to_completion`
     let after = read_price().await?;
     println!("cache: read {before:?}, then {after} after a write, in {queries:?} queries");
     Ok(())
@@ -66,7 +70,10 @@ async fn jobs(runners: [&Client; 2]) -> Result<()> {
         let turn = runners[number % 2].fair_lock("jobs").on_wait(move |_| {
             let _ = queued.send(());
         });
-        let job = turn.with(async move |_| println!("fair lock: job {number} runs"));
+        let job = turn.call(async move |_| {
+            println!("fair lock: job {number} runs");
+            Ok(())
+        });
         jobs.push(tokio::spawn(job));
         is_queued.recv().await;
     }

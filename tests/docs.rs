@@ -40,7 +40,8 @@ fn anchors(page: &Path) -> Vec<String> {
 }
 
 fn all_pages() -> Vec<PathBuf> {
-    let others = [".", "lua", "sql", "sql/mysql", "simulation"].map(|folder| files(folder, "md"));
+    let others = [".", "examples", "lua", "sql", "sql/mysql", "simulation"]
+        .map(|folder| files(folder, "md"));
     [manual_pages(), others.concat()].concat()
 }
 
@@ -169,10 +170,13 @@ fn pages_with_rust_code_are_doctests() {
 }
 
 #[test]
-fn recipes_list_every_example() {
-    let recipes = read(Path::new("docs/recipes.md"));
+fn index_lists_every_example() {
+    let links = relative_links(Path::new("examples/README.md"));
     for example in files("examples", "rs") {
-        let path = example.display().to_string();
-        assert!(recipes.contains(&path), "docs/recipes.md omits {path}");
+        let name = example.file_name().unwrap();
+        assert!(
+            links.iter().any(|link| name == &**link),
+            "examples/README.md omits {name:?}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The rules of `docs/reentrancy.md`. They are the engine's, so the memory backend suffices.
+//! The rules of `docs/reentry-rules.md`. They are the engine's, so the memory backend suffices.
 //!
 //! [`model`] states the rules in the simplest form, and [`programs`] compares the client with it on
 //! seeded random programs. The other modules cover what the model leaves out.

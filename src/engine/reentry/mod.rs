@@ -1,4 +1,4 @@
-//! Re-entering a lock that the caller already holds. `docs/reentrancy.md` states the rules.
+//! Re-entering a lock that the caller already holds. `docs/reentry-rules.md` states the rules.
 //!
 //! A [`Holder`](holder::Holder) is an outermost guard of one lock, and every guard that re-enters it in
 //! this client. Its [`record`] lists the guards, and decides who may enter and when the lock is released.
