@@ -22,7 +22,7 @@ pub(super) struct Scope {
 
 impl Lock {
     /// Like [`call`](Lock::call), for work that cannot fail, or whose output you need even if the
-    /// lock turns out to have been lost. The lock is [reentrant](Lock::call#re-entry) within `work`.
+    /// lock turns out to have been lost. Re-entry works as it does in `call`.
     ///
     /// # Errors
     ///
