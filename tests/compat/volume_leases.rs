@@ -40,10 +40,11 @@ async fn live_reader_keeps_its_entries(url: &str, namespace: &str) -> Result<()>
     assert!(is_covered(&writer, "eu:prices:idle").await?);
 
     // A running load cannot give way, so the writer has time to check whether its reader is alive.
+    // A fair one stays in the queue meanwhile.
     let mut write = None;
     let slow_load = async {
         assert!(is_covered(&writer, "eu:prices:busy").await?);
-        let write = write.insert(tokio::spawn(written.write("busy").lock()));
+        let write = write.insert(tokio::spawn(written.write("busy").fair().lock()));
         wait_for_waiters!(writer, "eu:prices:busy", 1).await;
         sleep(TWO_CHECKS).await;
         assert!(!write.is_finished(), "a live reader's hold was revoked");

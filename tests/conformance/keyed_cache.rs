@@ -59,7 +59,8 @@ pub async fn concurrent_callers_share_one_load(backend: &Backend) -> Result {
     let (cache, loads) = (one.cache("c", 2), AtomicU32::new(0));
     let callers = (0..20).map(|_| {
         cache.get("a", async {
-            tokio::spawn(other.rw_lock("c:a").write().lock());
+            // A fair writer does not step aside, however long this takes.
+            tokio::spawn(other.rw_lock("c:a").write().fair().lock());
             wait_for_waiters(&other, "c:a", 1).await;
             load(loads.fetch_add(1, SeqCst)).await
         })
