@@ -48,7 +48,11 @@ async fn restart_that_outlasts_the_lease_reloads_only_what_was_written() -> Resu
     assert_eq!(cache.get_if_cached("0"), None);
     server.restart();
     connect(server.url()).await.rw_lock("c:7").write().await?.unlock().await?;
+    let before = server.script_calls();
     assert_eq!(page(&cache, 50).await?, [1]);
+    // One key at a time, it would take three for each.
+    let calls = server.script_calls() - before;
+    assert!(calls < 75, "{calls} script calls");
     assert!(page(&cache, 50).await?.is_empty());
     Ok(())
 }

@@ -217,7 +217,8 @@ impl<T> Cache<T> {
     /// Returns the value cached for `key`, without loading, waiting or sending a request.
     ///
     /// The value is as fresh as that of any lookup. `None` says nothing about the data: the key may
-    /// be loading or being written, or the client may be disconnected.
+    /// be loading or being written, or the client may be disconnected. After an outage that outlasts
+    /// the cache's [lease](Self::lease), only another kind of lookup makes a value available again.
     ///
     /// # Examples
     ///
@@ -279,7 +280,7 @@ impl<T> Cache<T> {
     ///
     /// Once it has returned, no lookup that begins receives a value whose load began before the call.
     /// Lookups do not wait for it, and running loads are not cancelled. Like a write, it waits for
-    /// the [lease](Self::lease) of a process that has crashed.
+    /// the [lease](Self::lease) of a process that has crashed. Nothing is cached for 0.4 s of that.
     ///
     /// It does not reach a cache in lockwright 0.1.1 or earlier, nor a [`Cached`](crate::Cached).
     ///

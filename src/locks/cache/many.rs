@@ -1,8 +1,8 @@
 //! Looking up several keys with one load.
 //!
-//! The caller waits for one key at a time, like any lookup and while it holds no other. Once it may
-//! load that key, it adds every other one that it can have without waiting. So it cannot deadlock
-//! with a writer of several keys, or with another caller. The keys that were busy get another round.
+//! The caller waits for one key at a time, like any lookup and while it holds no other. After each,
+//! it adds every other key that it can have without waiting. So it cannot deadlock with a writer of
+//! several keys, or with another caller. The keys that were busy get another round.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
@@ -78,12 +78,12 @@ impl<T: Send + Sync + 'static> Core<T> {
             let first = match miss.resolve(|error: SharedError| error.downcast().ok()).await? {
                 Next::Value(value) => {
                     lookup.found.insert(miss.key.to_owned(), value);
-                    continue;
+                    None
                 }
                 Next::Failed(error) => return Err(LoadError::Load(error)),
-                Next::Load(first) => first,
+                Next::Load(load) => Some((miss, load)),
             };
-            let Batch { keys, loads } = lookup.gather(miss, first).await;
+            let Batch { keys, loads } = lookup.gather(first).await;
             if keys.is_empty() {
                 continue;
             }
@@ -102,22 +102,29 @@ impl<T: Send + Sync + 'static> Core<T> {
 
 impl<'a, T: Send + Sync> Lookup<'a, T> {
     /// Returns `first`, and the missing keys that need no waiting.
-    async fn gather(&mut self, first_miss: Miss<'a, T>, first: LoadKey<T>) -> Batch<T> {
+    async fn gather(&mut self, first: Option<(Miss<'a, T>, LoadKey<T>)>) -> Batch<T> {
         let others = std::mem::take(&mut self.missing);
         let roles: Vec<_> = others.iter().map(role).collect();
         let attempts: Vec<_> = {
-            let attempt = |(miss, role)| attempt(miss, role, first.reads_through()).boxed();
+            let first = first.as_ref().map(|(_, load)| load);
+            let reads_through = first.is_some_and(LoadKey::reads_through);
+            let attempt = |(miss, role)| attempt(miss, role, reads_through).boxed();
             let attempts: Vec<_> = others.iter().zip(&roles).map(attempt).collect();
             let attempts = stream::iter(attempts).buffered(MAX_CONCURRENT_ATTEMPTS).collect();
-            let leaders: Vec<_> =
-                roles.iter().filter_map(Role::as_leader).chain(&first.leader).collect();
+            let leaders: Vec<_> = roles
+                .iter()
+                .filter_map(Role::as_leader)
+                .chain(first.and_then(|it| it.leader.as_ref()))
+                .collect();
             flight::drive(&leaders, pin!(attempts)).await
         };
         let mut batch = Batch {
             keys: Vec::new(),
             loads: PerKey::new(),
         };
-        self.add(&mut batch, first_miss, first);
+        if let Some((miss, load)) = first {
+            self.add(&mut batch, miss, load);
+        }
         for ((miss, role), attempt) in others.into_iter().zip(roles).zip(attempts) {
             match attempt {
                 Attempt::Value(value) => drop(self.found.insert(miss.key.to_owned(), value)),
