@@ -164,10 +164,7 @@ async fn stale_subscription_does_not_keep_a_cache_from_yielding() -> Result {
         let channel = format!("lockwright:wake:{{{CACHED}}}:{}", holder.client);
         stale.call(&["SSUBSCRIBE", &channel]);
     }
-    // An exclusive lock stays in the queue until its recheck. A write lock may step aside before.
-    let guard = with_timeout("the caches to yield", fleet.clients[0].lock(CACHED).lock()).await?;
-    fleet.value.fetch_add(1, SeqCst);
-    guard.unlock().await?;
+    fleet.write().await?;
     if cluster.has_shard_channels() {
         assert!(stale.read().strings()[2].starts_with("wanted"));
     }

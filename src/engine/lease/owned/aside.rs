@@ -16,6 +16,10 @@ use crate::telemetry;
 /// How long a writer stays in the queue before it looks for an obstacle.
 const QUEUE_TIME: Duration = Duration::from_millis(400);
 
+/// Halfway through that time, the head of the queue repeats its request. The holders may be alive,
+/// and have missed the message that it waits.
+const REMINDER_TIME: Duration = Duration::from_millis(200);
+
 /// How often it checks whether the obstacle is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -40,6 +44,14 @@ pub(super) struct Detours {
     queued_at: Option<Instant>,
     /// Its position when it last looked. It looks once more at the head of the queue.
     looked_from: Option<u64>,
+    has_reminded: bool,
+}
+
+/// What a queued writer has to do next.
+pub(super) enum Finding {
+    Remind,
+    NoObstacle,
+    Obstacle(Obstacle),
 }
 
 impl OwnedTicket {
@@ -56,27 +68,38 @@ impl OwnedTicket {
         &self,
         position: u64,
         deadline: Instant,
-    ) -> Option<impl Future<Output = Option<Obstacle>>> {
+    ) -> Option<impl Future<Output = Finding>> {
         let detours = self.detours.as_ref()?;
         let is_due = match detours.looked_from {
             None => position < MAX_POSITION,
             Some(earlier) => earlier > 0 && position == 0,
         };
         let due_at = Instant::now().max(detours.queued_at? + QUEUE_TIME);
+        let must_remind = position == 0 && detours.looked_from.is_none() && !detours.has_reminded;
+        let remind_at = detours.queued_at.filter(|_| must_remind).map(|at| at + REMINDER_TIME);
         (is_due && due_at + 2 * FINAL_QUEUE_TIME < deadline).then(|| {
             Box::pin(async move {
-                sleep_until(due_at).await;
+                sleep_until(remind_at.unwrap_or(due_at)).await;
+                if remind_at.is_some() {
+                    return Finding::Remind;
+                }
                 let (session, lock) = (&*self.session, &self.ticket.request.lock);
-                session.waiting.observer.find_obstacle(session, lock).await
+                let obstacle = session.waiting.observer.find_obstacle(session, lock).await;
+                obstacle.map_or(Finding::NoObstacle, Finding::Obstacle)
             })
         })
     }
 
-    /// Applies the result of a search. Returns whether the writer has left the queue.
-    pub(super) fn step_aside(&mut self, position: u64, obstacle: Option<Obstacle>) -> bool {
+    /// Applies the result of a search. Returns whether the writer has to send a request, if only after
+    /// it has waited aside.
+    pub(super) fn on_finding(&mut self, position: u64, finding: Finding) -> bool {
         let detours = self.detours.get_or_insert_default();
+        if let Finding::Remind = finding {
+            detours.has_reminded = true;
+            return true;
+        }
         detours.looked_from = Some(position);
-        let Some(Obstacle { tickets, until }) = obstacle else {
+        let Finding::Obstacle(Obstacle { tickets, until }) = finding else {
             return false;
         };
         let is_known = tickets.iter().any(|ticket| detours.tickets.contains(ticket));

@@ -81,14 +81,14 @@ impl OwnedTicket {
                     biased;
                     () = self.ticket.woken() => None,
                     () = Box::pin(sleep_until(wait.deadline)) => return Ok(None),
-                    Some(obstacle) = search => Some(obstacle),
+                    Some(finding) = search => Some(finding),
                     () = Box::pin(self.recheck_due(wait, last_position)) => None,
                     () = &mut session_woken => None,
                 };
                 if let Some(token) = self.begin_use() {
                     return Ok(Some(token));
                 }
-                if found.is_some_and(|obstacle| !self.step_aside(last_position, obstacle)) {
+                if found.is_some_and(|finding| !self.on_finding(last_position, finding)) {
                     is_queued = true;
                     continue;
                 }
