@@ -85,6 +85,14 @@ impl ContendedLocks {
         let _ = self.to_subscribe.send(lock.clone());
     }
 
+    /// The server may not know that the former connection is dead, and would go on sending to it
+    /// instead of broadcasting.
+    pub fn on_reconnected(&self) {
+        for lock in self.by_name.lock_unpoisoned().keys() {
+            let _ = self.to_subscribe.send(lock.clone());
+        }
+    }
+
     fn take_idle(&self) -> Vec<Arc<str>> {
         let mut by_name = self.by_name.lock_unpoisoned();
         let idle = by_name.extract_if(|_, it| it.last_message_at.elapsed() >= IDLE_TIMEOUT);
@@ -163,6 +171,17 @@ mod tests {
             assert_eq!(requested(&mut subscriber), expected);
             advance(RESUBSCRIBE_INTERVAL).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reconnect_renews_every_subscription() {
+        let mut subscriber = Subscriber::new();
+        for lock in ["a", "b"] {
+            subscriber.locks.on_message(&lock.into(), Delivery::Broadcast);
+        }
+        assert_eq!(requested(&mut subscriber), 2);
+        subscriber.locks.on_reconnected();
+        assert_eq!(requested(&mut subscriber), 2);
     }
 
     #[tokio::test(start_paused = true)]

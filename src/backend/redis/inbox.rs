@@ -27,7 +27,10 @@ pub struct Inbox {
 impl Inbox {
     pub fn receive(&self, event: ConnectionEvent) {
         let event = match event {
-            ConnectionEvent::Connected => Event::Reconnected,
+            ConnectionEvent::Connected => {
+                self.contended.iter().for_each(|locks| locks.on_reconnected());
+                Event::Reconnected
+            }
             ConnectionEvent::PrimaryChanged => Event::PrimaryChanged,
             ConnectionEvent::Disconnected => {
                 // The next server may not know the tokens that were issued from the current floor.
