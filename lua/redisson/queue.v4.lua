@@ -8,6 +8,8 @@
 
 -- The wait, in ms, of a lockwright waiter and of Java's `lock()`.
 local POSITION_TIMEOUT = 300000
+-- The most of its lease that a waiter adds to that. Java waits until then if the waiter crashes.
+local MAX_LEASE_ALLOWANCE = 30000
 -- How many ms the head has to acquire a free lock. Longer than the recheck interval of a head with
 -- the caller's lease, and short enough to delay the caller by less than that lease.
 local CLAIM_TIMEOUT = math.min(2500, math.floor(lease * 2 / 3))
@@ -117,7 +119,7 @@ local function join_queue()
   local position = redis.call('LPOS', queue_key, caller_id)
   local predecessor = position ~= 0 and redis.call('LINDEX', queue_key, position and position - 1 or -1)
   -- Java cannot remove an entry without a deadline, so the deadline comes first.
-  postpone_deadline(math.max(predecessor and deadline_of(predecessor) or 0, now_ms + lease))
+  postpone_deadline(math.max(predecessor and deadline_of(predecessor) or 0, now_ms + math.min(lease, MAX_LEASE_ALLOWANCE)))
   position = position or redis.call('RPUSH', queue_key, caller_id) - 1
   -- The predecessor's deadline may have been shortened for now.
   postpone_deadline(now_ms + position * POSITION_TIMEOUT)
