@@ -1,8 +1,10 @@
 //! Combining locks of any kind into one.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::lock::{Lock, MAX_WAIT};
+use super::validate::MAX_NAMES;
 use crate::engine::{LockEntry, LockOptions};
 use crate::protocol::Kind;
 
@@ -57,11 +59,19 @@ impl Lock {
     pub fn all(locks: impl IntoIterator<Item = Self>) -> Self {
         let (mut timeout, mut max_hold, mut conflict) = (MAX_WAIT, None, None);
         let mut listed: Vec<(Arc<LockEntry>, LockOptions)> = Vec::new();
+        let mut next_count_at = MAX_NAMES;
         for lock in locks {
             timeout = timeout.min(lock.timeout);
             max_hold = max_hold.into_iter().chain(lock.options.max_hold).min();
             conflict = conflict.or_else(|| lock.obstacle_to_combining());
             listed.extend(lock.members().map(|(it, options)| (it.clone(), options.clone())));
+            if listed.len() > next_count_at {
+                let names: HashSet<_> = listed.iter().map(|(entry, _)| &entry.name).collect();
+                if names.len() > MAX_NAMES {
+                    return Self::with_too_many_names(listed[0].0.table(), &listed[0].0.name);
+                }
+                next_count_at *= 2;
+            }
         }
         if !listed.is_sorted_by(|left, right| Arc::ptr_eq(left.0.session(), right.0.session())) {
             conflict = Some("cannot combine locks of different clients (clone one client)".into());

@@ -40,7 +40,7 @@ impl Lock {
     }
 
     /// Returns a lock that refuses every acquire.
-    fn with_too_many_names(table: &Arc<LockTable>, first: &str) -> Self {
+    pub(super) fn with_too_many_names(table: &Arc<LockTable>, first: &str) -> Self {
         let mut lock = Self::new(Kind::Exclusive, [table.entry(format!("{first}, …"))]);
         lock.members = Some(Arc::new(Members {
             options: vec![lock.options.clone()],

@@ -43,12 +43,20 @@ async fn a_huge_list_is_refused_before_it_is_read() {
     let client = Client::connect("memory://").await.unwrap();
     let read = Cell::new(0);
     let names = || (0..1_000_000).inspect(|_| read.set(read.get() + 1)).map(|n| n.to_string());
-    for lock in [client.lock_all(names()), client.lock_any(names())] {
+    let cache = client.cache::<()>("c", 1);
+    for lock in [
+        client.lock_all(names()),
+        client.lock_any(names()),
+        cache.write_all(names()),
+        Lock::all(names().map(|name| client.lock(name))),
+    ] {
         let combined = Lock::all([lock.clone(), client.lock("a")]);
         assert!(refusal(lock).await.contains("too many lock names"));
         assert!(refusal(combined).await.contains("too many lock names"));
     }
-    assert_eq!(read.get(), 2 * (MAX_NAMES + 1));
+    let page = cache.get_many_with(names(), async |_| anyhow::Ok([])).await;
+    assert!(page.unwrap_err().to_string().contains("too many lock names"));
+    assert_eq!(read.get(), 5 * (MAX_NAMES + 1));
 
     let repeated = (0..2 * MAX_NAMES).map(|n| (n % 2).to_string());
     assert_eq!(client.lock_all(repeated).await.unwrap().name(), "0, 1");

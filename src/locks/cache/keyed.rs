@@ -13,6 +13,7 @@ use super::patience;
 use crate::engine::{EndedEntries, Generations, LockTable};
 use crate::error::LockError;
 use crate::locks::lock::Lock;
+use crate::locks::validate::MAX_NAMES;
 use crate::protocol::{Kind, generation};
 
 /// A bounded in-memory cache whose values are never older than the last completed write.
@@ -175,7 +176,8 @@ impl<T> Cache<T> {
     ///
     /// # Errors
     ///
-    /// Returns the first error of any key, as for [`get_with`](Self::get_with).
+    /// Returns the first error of any key, as for [`get_with`](Self::get_with), or
+    /// [`LockError::Refused`] if more than 65,536 keys are listed.
     ///
     /// # Cancel safety
     ///
@@ -210,7 +212,11 @@ impl<T> Cache<T> {
         Fut: Future<Output = Result<Found, E>> + Send + 'static,
         Found: IntoIterator<Item = (String, T)>,
     {
-        let keys = keys.into_iter().map(|key| key.as_ref().to_owned()).collect();
+        let keys = keys
+            .into_iter()
+            .take(MAX_NAMES + 1)
+            .map(|key| key.as_ref().to_owned())
+            .collect();
         self.core.get_many_with(&self.options, keys, load)
     }
 
@@ -254,11 +260,9 @@ impl<T> Cache<T> {
     /// Returns the write locks of all `keys` as one, which is acquired like
     /// [`Client::lock_all`](crate::Client::lock_all).
     pub fn write_all(&self, keys: impl IntoIterator<Item = impl AsRef<str>>) -> Lock {
-        let entry = |key: &str| self.core.locks.entry(key);
-        let mut entries: Vec<_> = keys.into_iter().map(|key| entry(key.as_ref())).collect();
-        entries.sort_by(|left, right| left.name.cmp(&right.name));
-        entries.dedup_by(|left, right| left.name == right.name);
-        self.options.apply(Lock::new(Kind::Write, entries))
+        let (table, name) = self.table_and_name();
+        let names = keys.into_iter().map(|key| format!("{name}:{}", key.as_ref()));
+        self.options.apply(Lock::on_all(table, Kind::Write, names))
     }
 
     /// Removes `key` from this cache and its clones. The result of a running load is not cached.
@@ -307,9 +311,7 @@ impl<T> Cache<T> {
     /// # }
     /// ```
     pub async fn clear_everywhere(&self) -> Result<(), LockError> {
-        let Locks::Keyed { table, name, .. } = &self.core.locks else {
-            unreachable!("a `Cache` has keyed locks");
-        };
+        let (table, name) = self.table_and_name();
         let (session, lease) = (&table.session, self.options.hold_lease(&table.session));
         let write = |name: String| {
             let mut lock = Lock::new(Kind::Write, [table.entry(name)]).dedicated();
@@ -332,6 +334,13 @@ impl<T> Cache<T> {
     pub fn entry_count(&self) -> usize {
         self.core.sweep();
         self.core.store.len()
+    }
+
+    fn table_and_name(&self) -> (&Arc<LockTable>, &str) {
+        match &self.core.locks {
+            Locks::Keyed { table, name, .. } => (table, name),
+            Locks::Single(_) => unreachable!("a `Cache` has keyed locks"),
+        }
     }
 }
 

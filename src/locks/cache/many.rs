@@ -16,6 +16,8 @@ use super::error::LoadError;
 use super::flight::{self, FlightLeader, Participant, SharedError};
 use super::job::{LoadJob, LoadKey, PerKey, Protection};
 use super::miss::{Miss, Next};
+use crate::error::LockError;
+use crate::locks::validate::{self, MAX_NAMES};
 
 const MAX_CONCURRENT_ATTEMPTS: usize = 1024;
 
@@ -59,6 +61,9 @@ impl<T: Send + Sync + 'static> Core<T> {
         Fut: Future<Output = Result<Found, E>> + Send + 'static,
         Found: IntoIterator<Item = (String, T)>,
     {
+        if keys.len() > MAX_NAMES {
+            return Err(LockError::Refused(validate::too_many_names()).into());
+        }
         keys.sort_unstable();
         keys.dedup();
         let mut lookup = Lookup {
