@@ -30,6 +30,10 @@ pub struct Miss<'a, T> {
 }
 
 /// How a miss ends, unless a lock error ends it.
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is never stored, and a box would cost each miss an allocation"
+)]
 pub enum Next<T, E> {
     Value(Arc<T>),
     Failed(E),
