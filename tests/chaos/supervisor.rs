@@ -198,6 +198,13 @@ impl<D: Deployment> Supervisor<D> {
                     .expect("the backend has recovered"),
             );
         }
+        // The same goes for their holds on the cache as a whole.
+        if D::WORKLOAD.has_caches {
+            let cache = client.cache::<()>(workload::CACHE, 1);
+            with_timeout("the clearing", cache.clear_everywhere())
+                .await
+                .expect("the backend has recovered");
+        }
         wait_until_no_locks(&client).await;
     }
 

@@ -15,7 +15,7 @@ use crate::{LEASE, MILLI, TASKS};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-const CACHE: &str = "cache";
+pub const CACHE: &str = "cache";
 
 const CACHE_KEYS: [&str; 3] = ["x", "y", "z"];
 
