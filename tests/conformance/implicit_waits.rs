@@ -333,3 +333,15 @@ async fn closed_client_has_no_task() -> Result {
     assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn release_that_ends_with_its_lease_does_not_prolong_close() -> Result {
+    let client = Client::connect("memory://").await?;
+    let _guards = [
+        client.lock("short").lease(4 * SECOND).await?,
+        client.lock("long").await?,
+    ];
+    client.faults()?.start_outage();
+    assert_eq!(timed(client.close()).await.1, 5);
+    Ok(())
+}

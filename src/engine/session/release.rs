@@ -153,6 +153,9 @@ impl Future for ReleaseAttempts {
             (this.reply, this.is_retrying) = (PendingReply::Call(retries.boxed()), true);
             return self.poll(cx);
         }
+        if reply.is_ok() && this.session.ensure_open().is_err() {
+            this.session.link.on_reply();
+        }
         // `NotHeld` proves a loss only if no other release, such as that of `close`, can have
         // overtaken this one. For the same reason, the replies to retries prove nothing.
         let is_lost = matches!(reply, Ok(Reply::NotHeld))

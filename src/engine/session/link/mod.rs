@@ -101,6 +101,10 @@ impl Link {
         self.replies.count();
     }
 
+    pub(super) fn reply_count(&self) -> u64 {
+        self.replies.total()
+    }
+
     /// Returns where the caller runs. Reading the process ID is a system call, so this does it only
     /// for a caller that is not on the client's runtime.
     pub(in crate::engine) fn locate(&self, current: Option<runtime::Id>) -> Location {

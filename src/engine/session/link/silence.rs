@@ -21,13 +21,17 @@ const SILENT_CHECKS: u32 = 10;
 /// How long before the deadline the checks begin.
 const LEAD_TIME: Duration = Duration::from_secs(1);
 
-/// Counts the replies to callers' requests.
+/// Counts the replies to callers' requests, and to the releases of a closing client.
 #[derive(Default)]
 pub struct Replies(AtomicU64);
 
 impl Replies {
     pub fn count(&self) {
         self.0.fetch_add(1, Relaxed);
+    }
+
+    pub fn total(&self) -> u64 {
+        self.0.load(Relaxed)
     }
 
     /// Completes when `deadline` has passed and the backend is silent.

@@ -1,5 +1,6 @@
 //! `Client::close`: waits for uncancellable work, releases every ticket, and disconnects.
 
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::task::unconstrained;
 use tokio::time::error::Elapsed;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::lifecycle::Stage;
 use super::{Shutdown, abandon_tickets};
@@ -18,7 +19,7 @@ use crate::engine::session::ticket::Ticket;
 use crate::runtime::with_timers;
 use crate::telemetry;
 
-/// How long `close` waits without any release completing. Together with the program's exit, this
+/// How long `close` waits without any reply. Together with the program's exit, this
 /// fits into the 10 s that Docker allows after SIGTERM.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
 const REPORT_AFTER: Duration = Duration::from_secs(1);
@@ -47,9 +48,10 @@ async fn drain_and_release(session: Arc<Session>) {
     let tickets = abandon_tickets(&session);
     exit.remember_closing(&tickets);
     let both_passes = async {
-        release_all(&session, &tickets).await?;
+        let mut deadline = Instant::now() + MAX_SILENCE;
+        release_all(&session, &tickets, &mut deadline).await?;
         // A request that was about to be sent may have arrived after the first release.
-        release_all(&session, &tickets).await
+        release_all(&session, &tickets, &mut deadline).await
     };
     let report = || telemetry::close_waits_for_backend(tickets.len());
     if !matches!(
@@ -64,9 +66,20 @@ async fn drain_and_release(session: Arc<Session>) {
     lifecycle.advance_to(Stage::Closed);
 }
 
-async fn release_all(session: &Arc<Session>, tickets: &[Arc<Ticket>]) -> Result<(), Elapsed> {
+/// Fails at `deadline`, which each reply postpones. A release can also end without one, when its
+/// lease does.
+async fn release_all(
+    session: &Arc<Session>,
+    tickets: &[Arc<Ticket>],
+    deadline: &mut Instant,
+) -> Result<(), Elapsed> {
+    let mut replies = session.link.reply_count();
     let mut pending: FuturesUnordered<_> = tickets.iter().map(|it| release(session, it)).collect();
-    while timeout(MAX_SILENCE, pending.next()).await?.is_some() {}
+    while timeout_at(*deadline, pending.next()).await?.is_some() {
+        if mem::replace(&mut replies, session.link.reply_count()) != replies {
+            *deadline = Instant::now() + MAX_SILENCE;
+        }
+    }
     Ok(())
 }
 
