@@ -42,7 +42,8 @@ pub struct Config {
     /// See [`Connect::unavailable_after`].
     #[serde(serialize_with = "humantime_serde::serialize")]
     pub unavailable_after: Option<Duration>,
-    /// See [`Connect::namespace`]. If a file has the key without a value, `connect` logs a warning.
+    /// See [`Connect::namespace`]. If a file has the key without a value, and the URL has no
+    /// namespace either, `connect` logs a warning.
     pub namespace: Option<String>,
     /// See [`Connect::name`].
     pub name: Option<String>,
@@ -99,7 +100,7 @@ impl Config {
         }
         if let Some(namespace) = &self.namespace {
             connect = connect.namespace(namespace);
-        } else if self.written_as.has_blank_namespace {
+        } else if self.written_as.has_blank_namespace && !self.url.contains("namespace=") {
             telemetry::blank_namespace();
         }
         if let Some(name) = &self.name {

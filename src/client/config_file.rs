@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde::de::{self, Deserializer, Visitor};
+use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
 
 use super::config::{Config, WrittenAs};
 use crate::{duration, url};
@@ -108,7 +108,7 @@ impl<'de> Deserialize<'de> for Scalar {
 
 struct ScalarVisitor;
 
-impl Visitor<'_> for ScalarVisitor {
+impl<'de> Visitor<'de> for ScalarVisitor {
     type Value = String;
 
     fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
@@ -129,6 +129,18 @@ impl Visitor<'_> for ScalarVisitor {
 
     fn visit_i64<E>(self, value: i64) -> Result<String, E> {
         Ok(value.to_string())
+    }
+
+    /// XML presents the text of an element as a map with one entry.
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<String, A::Error> {
+        match map.next_key::<String>()?.as_deref() {
+            Some("$text" | "$value") => {
+                let text = map.next_value()?;
+                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
+                Ok(text)
+            }
+            _ => Err(de::Error::invalid_type(de::Unexpected::Map, &self)),
+        }
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<String, E> {
@@ -177,6 +189,15 @@ mod tests {
             let error = read(key, value).unwrap_err();
             assert!(error.contains(message) && error.len() < 100, "{error}");
         }
+    }
+
+    #[test]
+    fn text_of_an_xml_element_is_read() {
+        assert_eq!(
+            read("lease", json!({ "$text": "30s" })),
+            read("lease", json!("30s"))
+        );
+        assert!(read("lease", json!({ "seconds": "30" })).unwrap_err().contains("map"));
     }
 
     #[test]
