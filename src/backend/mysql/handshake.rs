@@ -15,6 +15,9 @@ use crate::backend::credentials::TrailingWhitespace;
 use crate::protocol::{BackendError, Result};
 use crate::url::HostPort;
 
+/// The server's code for a wrong user or password.
+const ACCESS_DENIED: u16 = 1045;
+
 /// The server closes a session that is idle for this long. A running client polls more often.
 const IDLE_TIMEOUT_SECONDS: usize = 60;
 
@@ -113,7 +116,10 @@ async fn authenticate(config: &Config, host: &HostPort, address: SocketAddr) -> 
             return Ok(conn);
         }
         // The server has completed the handshake.
-        Ok(Err(error @ Error::Server(_))) => return Err(whitespace.explain(classify(error))),
+        Ok(Err(Error::Server(error))) if error.code == ACCESS_DENIED => {
+            return Err(whitespace.explain(classify(Error::Server(error))));
+        }
+        Ok(Err(error @ Error::Server(_))) => return Err(classify(error)),
         Ok(Err(error)) => classify(error),
         Err(_) => error::unsupported_authentication("the account's plugin is not supported"),
     };

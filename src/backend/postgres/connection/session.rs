@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio_postgres::AsyncMessage;
 use tokio_postgres::config::SslMode;
+use tokio_postgres::error::SqlState;
 
 use super::socket::{Socket, SocketState};
 use crate::backend::credentials::TrailingWhitespace;
@@ -74,9 +75,11 @@ impl Session {
 
         let state = socket.state();
         let (client, mut connection) = startup.connect_raw(socket, tls).await.map_err(|error| {
-            let is_from_server = error.as_db_error().is_some();
+            // Poolers have their own codes for a wrong password, so only rule out the database.
+            let may_concern_password =
+                error.code().is_some_and(|code| *code != SqlState::INVALID_CATALOG_NAME);
             let mut failure = StartupError::from(error);
-            if is_from_server {
+            if may_concern_password {
                 failure.error = whitespace.explain(failure.error);
             }
             failure
