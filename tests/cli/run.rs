@@ -310,7 +310,9 @@ async fn loss_ends_the_grace_period() -> Result {
 async fn sigterm_during_an_outage_does_not_wait_for_the_backend() -> Result {
     let fixture = Fixture::new().await?;
     let url = fixture.server.url() + "?lease=1h&unavailable_after=1h";
-    let run = fixture.start(&format!("run --url {url} a -- echo ready; sleep 1000")).await?;
+    let run = fixture
+        .start(&format!("run --url {url} a -- echo ready; exec sleep 1000"))
+        .await?;
     fixture.server.signal("STOP");
     run.signal("TERM");
     run.wait().await?.assert_code(143);

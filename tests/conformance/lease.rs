@@ -59,7 +59,8 @@ pub async fn guard_reports_a_lost_lock(backend: &Backend) -> Result {
     other.force_release(&other.inspect("a").await?[0]).await?;
     with_timeout("the loss", guard.lost()).await;
     assert_eq!(guard.keep_for(HOUR).await, Err(LockError::Lost));
-    assert!(other.lock("a").try_lock().await?.is_some());
+    // On Redlock, the release of a vote may still be on its way.
+    with_timeout("the lock", other.lock("a").lock()).await?.unlock().await?;
     Ok(())
 }
 
