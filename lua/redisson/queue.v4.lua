@@ -119,7 +119,8 @@ local function join_queue()
   local position = redis.call('LPOS', queue_key, caller_id)
   local predecessor = position ~= 0 and redis.call('LINDEX', queue_key, position and position - 1 or -1)
   -- Java cannot remove an entry without a deadline, so the deadline comes first.
-  postpone_deadline(math.max(predecessor and deadline_of(predecessor) or 0, now_ms + math.min(lease, MAX_LEASE_ALLOWANCE)))
+  local earliest = now_ms + math.min(lease, MAX_LEASE_ALLOWANCE)
+  postpone_deadline(math.max(predecessor and deadline_of(predecessor) or 0, earliest))
   position = position or redis.call('RPUSH', queue_key, caller_id) - 1
   -- The predecessor's deadline may have been shortened for now.
   postpone_deadline(now_ms + position * POSITION_TIMEOUT)
