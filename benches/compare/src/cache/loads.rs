@@ -54,8 +54,14 @@ async fn hit_ratios(one_off_percent: u8) -> Result {
 
 async fn script_calls() -> Result {
     let server = Server::start();
-    let [reader, writer] = [Client::connect(server.url()).await?, Client::connect(server.url()).await?];
-    let (cache, keys) = (reader.cache("c", 1000), Vec::from_iter((0..200).map(|key| key.to_string())));
+    let [reader, writer] = [
+        Client::connect(server.url()).await?,
+        Client::connect(server.url()).await?,
+    ];
+    let (cache, keys) = (
+        reader.cache("c", 1000),
+        Vec::from_iter((0..200).map(|key| key.to_string())),
+    );
     let load = |keys: Vec<String>| ready(anyhow::Ok(keys.into_iter().map(|key| (key, 1))));
     let before = server.script_calls();
     cache.get_many_with(&keys[..100], load).await?;
@@ -66,6 +72,8 @@ async fn script_calls() -> Result {
     let write = writer.cache::<u32>("c", 1).write_all(&keys);
     write.call_to_completion(|_| ready(anyhow::Ok(()))).await?;
     let write = server.script_calls() - before;
-    println!("script calls: {page} for 100 cold keys, {write} to write 200 that another client has cached");
+    println!(
+        "script calls: {page} for 100 cold keys, {write} to write 200 that another client has cached"
+    );
     Ok(())
 }
