@@ -34,6 +34,7 @@ mod support;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// If an instance dies during a write, nobody can read that price until this lease ends.
+/// Redlock, etcd and ZooKeeper have no lease per lock, so there, shorten the client's instead.
 const WRITE_LEASE: Duration = Duration::from_secs(6);
 
 #[derive(Clone)]

@@ -66,6 +66,8 @@ impl<T> Cache<T> {
     /// By default, a write has the client's lease. Cached values have 6 s, or the client's lease if
     /// that is shorter, or a fifth of it if it is above 30 s. A load fails if an outage outlasts that.
     /// A slow load may block writers for a sixth of it, or 5 s if that is longer. See [`Lock::lease`].
+    ///
+    /// Redlock, etcd and ZooKeeper always use the client's lease.
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);
