@@ -75,7 +75,10 @@ fn read_flag<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Error> {
     if !input.is_human_readable() {
         return bool::deserialize(input);
     }
-    Scalar::deserialize(input)?.parse("boolean", "expected true or false", url::parse_bool)
+    let text = Option::<Scalar>::deserialize(input)?;
+    text.map_or(Ok(false), |it| {
+        it.parse("boolean", "expected true or false", url::parse_bool)
+    })
 }
 
 /// The text of a string, a number or a boolean.
@@ -173,6 +176,24 @@ mod tests {
         ] {
             let clean = read(key, clean).unwrap();
             assert_eq!(read(key, written), Ok(clean), "{key}");
+        }
+    }
+
+    #[test]
+    fn key_without_a_value_has_its_default() {
+        for key in [
+            "password",
+            "lease",
+            "unavailable_after",
+            "name",
+            "replicas",
+            "keep_free",
+        ] {
+            assert_eq!(
+                read(key, Value::Null),
+                Ok(Config::new("memory://")),
+                "{key}"
+            );
         }
     }
 
