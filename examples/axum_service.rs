@@ -72,8 +72,7 @@ impl App {
     /// Works whether or not the caller already holds the account's lock.
     async fn balance(&self, account: &str) -> ApiResult<u64> {
         let lock = self.account_lock(account);
-        lock.call(|held| async move { Ok(self.load(held.name()).await?.unwrap_or(0)) })
-            .await
+        lock.call(async |held| Ok(self.load(held.name()).await?.unwrap_or(0))).await
     }
 }
 
@@ -87,7 +86,7 @@ async fn deposit(
     Json(amount): Json<u32>,
 ) -> ApiResult<Json<u64>> {
     let lock = app.account_lock(&account);
-    lock.call(|held| async move {
+    lock.call(async |held| {
         let balance = app.balance(&account).await?; // re-enters the lock
         app.store(&held, balance + u64::from(amount)).await
     })
@@ -97,7 +96,7 @@ async fn deposit(
 /// Assigns consecutive invoice numbers in order of arrival, across all instances.
 async fn create_invoice(State(app): State<App>) -> ApiResult<Json<u64>> {
     let lock = app.client.fair_lock("invoices").timeout(ACQUIRE_TIMEOUT);
-    lock.call(|held| async move {
+    lock.call(async |held| {
         let last = app.load(held.name()).await?.unwrap_or(0);
         app.store(&held, last + 1).await
     })
@@ -122,8 +121,7 @@ async fn set_price(
 ) -> ApiResult<Json<u64>> {
     let lock = app.prices.write(&item).lease(WRITE_LEASE).timeout(ACQUIRE_TIMEOUT);
     // axum drops this handler if its client disconnects, but the lock must outlast the write.
-    lock.call_to_completion(|held| async move { app.store(&held, price).await })
-        .await
+    lock.call_to_completion(async move |held| app.store(&held, price).await).await
 }
 
 async fn health(State(app): State<App>) -> ApiResult<String> {

@@ -22,7 +22,7 @@ async fn paused_holder(
     resume: mpsc::Receiver<()>,
 ) -> Result<()> {
     let client = Client::connect(support::url()).lease(Duration::from_secs(1)).await?;
-    let work = client.lock("report").with(|_| async {
+    let work = client.lock("report").with(async |_| {
         log(start, "A acquired the lock");
         let _ = acquired.send(());
         let _ = resume.recv(); // blocks until B has the lock

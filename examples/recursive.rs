@@ -16,7 +16,7 @@ struct Account {
 /// The future is boxed because it is recursive.
 fn total<'a>(ledger: &'a Lock, account: &'a Account) -> BoxFuture<'a, Result<u64>> {
     Box::pin(async move {
-        let sum = ledger.call(|_| async move {
+        let sum = ledger.call(async |_| {
             let mut sum = account.balance;
             for child in &account.children {
                 sum += total(ledger, child).await?;

@@ -35,7 +35,7 @@ use crate::protocol::{Kind, generation};
 ///
 /// // In any process. Every cache drops this key before the work starts. Read the price again within
 /// // the lock: another writer may have changed it since the lookup.
-/// prices.write("boots").call_to_completion(|_| async {
+/// prices.write("boots").call_to_completion(async |_| {
 ///     let current = select_price("boots").await?;
 ///     update_price("boots", current + 5).await
 /// }).await?;
