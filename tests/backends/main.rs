@@ -26,6 +26,13 @@ mod distant_waiter;
 mod ephemeral;
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(any(
+    feature = "etcd",
+    feature = "mysql",
+    feature = "postgres",
+    feature = "zookeeper"
+))]
+mod mass_release;
 #[cfg(feature = "mysql")]
 mod mysql;
 #[cfg(feature = "postgres")]

@@ -7,6 +7,7 @@ use lockwright::{Client, Lock, Owner};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::mass_release::release_in_groups;
 use crate::support::progress::count_reaches;
 use crate::support::time::{TEST_TIMEOUT, with_timeout};
 use crate::{MILLI, Result};
@@ -78,7 +79,7 @@ pub async fn assert_idle_waiters_are_quiet(
     for target in targets {
         let acquires =
             stream::iter(0..target.capacity(count)).map(|index| target.lock(&holder, index).lock());
-        guards.push(acquires.buffer_unordered(32).try_collect::<Vec<_>>().await?);
+        guards.extend(acquires.buffer_unordered(32).try_collect::<Vec<_>>().await?);
         for index in 0..count {
             waiters.spawn(target.lock(&client, index).lock());
         }
@@ -115,10 +116,10 @@ pub async fn assert_idle_waiters_are_quiet(
     }
     bystander.unlock().await?;
 
-    drop(guards);
     let mut granted = Vec::new();
-    for _ in 0..targets.iter().map(|target| target.capacity(count)).sum() {
+    let handoff = async || {
         granted.push(with_timeout("a handoff", waiters.join_next()).await.expect("a waiter")??);
-    }
-    Ok(())
+        Ok(())
+    };
+    release_in_groups(guards, handoff).await
 }

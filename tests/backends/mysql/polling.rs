@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::clients::wait_for_waiters;
+use crate::mass_release::release_in_groups;
 use crate::support::mysql::Admin;
 use crate::support::proxy::{Direction, Proxy};
 use crate::support::service::Service;
@@ -121,9 +122,13 @@ async fn idle_waiters_share_one_poll(server: &Service, waiters: usize, names: us
     // Each recheck that reaches the server locks its row with an upsert.
     assert!(inserts < 100 * seconds, "{inserts} upserts in {seconds} s");
 
-    drop(guards);
-    while let Some(task) = with_timeout("a handoff", tasks.join_next()).await {
-        task??;
-    }
+    let drain_one_name = async || {
+        for _ in 0..waiters / names {
+            with_timeout("a handoff", tasks.join_next()).await.expect("a waiter")??;
+        }
+        Ok(())
+    };
+    release_in_groups(guards, drain_one_name).await?;
+    assert!(tasks.is_empty());
     Ok(())
 }

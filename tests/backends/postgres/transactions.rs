@@ -4,8 +4,10 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, LockError};
+use tokio::task::JoinSet;
 
 use super::database::{Database, session};
+use crate::mass_release::release_in_groups;
 use crate::support::progress::count_reaches;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
@@ -166,7 +168,7 @@ async fn assert_rechecks_are_batched(waiters: i64) -> Result {
     let client = database.client().await?;
     let names = || (0..waiters).map(|index| index.to_string());
     let guards = try_join_all(names().map(|name| holder.lock(name).lock())).await?;
-    let tasks: Vec<_> = names().map(|name| tokio::spawn(client.lock(name).lock())).collect();
+    let mut tasks: JoinSet<_> = names().map(|name| client.lock(name).lock()).collect();
     let wait_for = async |sql, count| {
         let rows = async || database.value::<i64>(sql).await.expect(sql);
         count_reaches(sql, count, rows).await;
@@ -189,11 +191,11 @@ async fn assert_rechecks_are_batched(waiters: i64) -> Result {
     println!("{per_statement} rechecks per statement for {waiters} waiters");
     assert!(per_statement >= 10);
 
-    drop(guards);
-    for task in tasks {
-        drop(task.await??);
-    }
-    Ok(())
+    let handoff = async || {
+        drop(with_timeout("a handoff", tasks.join_next()).await.expect("a waiter")??);
+        Ok(())
+    };
+    release_in_groups(guards, handoff).await
 }
 
 #[tokio::test]
