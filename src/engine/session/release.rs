@@ -1,17 +1,17 @@
 //! Releases that survive cancellation and outages.
 
 use std::mem;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::unconstrained;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Session;
 use super::link::Location;
@@ -25,6 +25,11 @@ use crate::runtime::{enter_durable_timers, is_thread_exiting};
 /// A refusal usually lasts until an operator acts, so its retries slow down to this interval.
 const MAX_REFUSED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Only this many failing releases probe the backend at the usual interval. The others back off until
+/// one succeeds. Thousands would keep a worker thread so busy that it hardly polled for I/O.
+const MAX_PROBES: usize = 32;
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+
 /// Thousands of dependent holds can be released at once during an outage. So after this long,
 /// only [`MAX_SLOW_RETRIES`] of them are retried at a time.
 const DEPENDENT_RETRY_TIME: Duration = Duration::from_millis(500);
@@ -33,6 +38,9 @@ const MAX_SLOW_RETRIES: usize = 16;
 pub(super) struct Releases {
     /// Receives the releases that no caller waits for.
     unawaited: UnboundedSender<ReleaseAttempts>,
+    /// Nothing waits for these permits, so a release that is no longer polled blocks no other.
+    probes: Semaphore,
+    retry_succeeded: Notify,
     /// Limits the retries of dependent holds' releases that have failed for a while.
     slow_retries: Arc<Semaphore>,
 }
@@ -64,6 +72,8 @@ impl Releases {
         (
             Self {
                 unawaited,
+                probes: Semaphore::new(MAX_PROBES),
+                retry_succeeded: Notify::new(),
                 slow_retries,
             },
             receiver,
@@ -186,6 +196,9 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
     let was_used = ticket.was_used();
     let patience = lifetime.min(session.config.unavailable_after);
     let (mut delay, mut has_warned) = (RETRY_DELAY, ticket.policy().loss == Loss::Routine);
+    let releases = &session.releases;
+    let mut succeeded = pin!(releases.retry_succeeded.notified());
+    let mut probe = None;
     while let Err(error) = &reply {
         let is_refused = matches!(error, BackendError::Permanent(_));
         let elapsed = started.elapsed();
@@ -196,13 +209,28 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
         if elapsed >= lifetime || (is_refused && !was_used) {
             break;
         }
-        sleep(delay).await;
-        delay = if is_refused || ticket.has_parent() {
-            MAX_REFUSED_RETRY_DELAY.min(2 * delay)
+        sleep(RETRY_DELAY).await;
+        if delay > RETRY_DELAY {
+            let _ = timeout(delay - RETRY_DELAY, &mut succeeded).await;
+        }
+        let max_delay = if is_refused || ticket.has_parent() {
+            probe = None;
+            MAX_REFUSED_RETRY_DELAY
         } else {
-            RETRY_DELAY
+            probe = probe.or_else(|| releases.probes.try_acquire().ok());
+            if probe.is_some() {
+                RETRY_DELAY
+            } else {
+                MAX_BACKOFF
+            }
         };
+        delay = max_delay.min(2 * delay);
+        // Before the request, which may fail for an outage that ends while it is in flight.
+        succeeded.set(releases.retry_succeeded.notified());
         reply = session.backend.call(Operation::Release, &ticket.request).await;
+    }
+    if reply.is_ok() {
+        releases.retry_succeeded.notify_waiters();
     }
     if ticket.has_parent() && matches!(reply, Err(BackendError::Transient(_))) {
         let (weak, turns) = (
@@ -253,70 +281,4 @@ impl Drop for PendingRelease {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-    use std::time::Duration;
-
-    use super::*;
-    use crate::engine::SessionConfig;
-    use crate::engine::session::renewal::apply_renewal;
-    use crate::protocol::{Backend, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request};
-
-    /// Delays the first release, as a reconnect does, so that a second one overtakes it.
-    #[derive(Default)]
-    struct Reordering {
-        has_delayed: AtomicBool,
-    }
-
-    #[async_trait::async_trait]
-    impl Backend for Reordering {
-        fn capabilities(&self) -> Capabilities {
-            Capabilities {
-                name: "test",
-                features: &[],
-                renewal_batch_size: 1,
-            }
-        }
-
-        async fn call(&self, _: Operation, _: &Request) -> Result<Reply> {
-            if self.has_delayed.swap(true, Relaxed) {
-                return Ok(Reply::Released);
-            }
-            sleep(10 * RETRY_DELAY).await;
-            Ok(Reply::NotHeld)
-        }
-
-        async fn inspect(&self, _: &str) -> Result<Vec<LockInfo>> {
-            Ok(Vec::new())
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn overtaken_release_reports_no_loss() {
-        let lease = Duration::from_secs(30);
-        let handle = BackendHandle {
-            backend: Arc::new(Reordering::default()),
-            events: tokio::sync::mpsc::unbounded_channel().1,
-        };
-        let session = Session::start(
-            handle,
-            SessionConfig {
-                client_id: "client".into(),
-                lease,
-                unavailable_after: lease,
-            },
-        );
-        let ticket = session.register("a".into(), Kind::Read, 1, None, lease, &Default::default());
-        let grant = Grant {
-            token: 1,
-            is_contended: false,
-            lease,
-        };
-        ticket.on_granted(grant, ticket.now());
-
-        let first = release(&session, &ticket);
-        // A renewal that succeeds after the release was sent triggers a second release.
-        apply_renewal(&session, &ticket, Reply::Granted(grant), ticket.now());
-        assert_eq!(first.await, Ok(()));
-    }
-}
+mod tests;
