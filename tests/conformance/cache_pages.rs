@@ -138,7 +138,14 @@ pub async fn clearing_reaches_every_cache_of_that_name(backend: &Backend) -> Res
         one.cache("d", 20),
     );
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    table.page(&unrelated, &keys).await?;
+    // A value is not cached if the client learns of a new connection during its lookup.
+    let fill = async {
+        while unrelated.entry_count() < keys.len() {
+            table.page(&unrelated, &keys).await?;
+        }
+        anyhow::Ok(())
+    };
+    with_timeout("the unrelated cache to fill", fill).await?;
     for version in 0..3 {
         for page in try_join_all(caches.iter().map(|cache| table.page(cache, &keys))).await? {
             assert!(page.values().all(|value| *value == version), "{page:?}");
