@@ -183,7 +183,9 @@ pub async fn lock_any_acquires_a_free_name(backend: &Backend) -> Result {
     // requesting all of them.
     let first_shelf = other.lock("1").await?;
     for n in 0..100 {
-        let (waiter, attempt) = tokio::join!(shelves(&one).lock(), shelves(&one).try_lock());
+        // New names, because on Redlock a renewal can briefly restore a hold of the last round.
+        let shelves = one.lock_any(["1".to_owned(), format!("2.{n}"), format!("3.{n}")]);
+        let (waiter, attempt) = tokio::join!(shelves.lock(), shelves.try_lock());
         let _guard = waiter?;
         assert!(attempt?.is_some(), "two names should be free (round {n})");
     }
