@@ -109,13 +109,27 @@ func sections(lockers []locker, tasks int, round time.Duration, name string) str
 	return fmt.Sprint(total/round.Seconds(), p50.Microseconds(), p99.Microseconds(), total*total/(float64(tasks)*squares))
 }
 
+// lockWithRetries starts over every second, because rueidislock can miss a release and then waits forever.
+func lockWithRetries(lock locker, name string) func() {
+	for {
+		attempt, cancel := context.WithTimeout(background, time.Second)
+		if unlock := lock(attempt, name); unlock != nil {
+			return func() {
+				unlock()
+				cancel()
+			}
+		}
+		cancel()
+	}
+}
+
 func handOver(lockers []locker, round time.Duration, name string) float64 {
 	var times []float64
 	for began := time.Now(); time.Since(began) < round; {
-		unlock := lockers[0](background, name)
+		unlock := lockWithRetries(lockers[0], name)
 		inside := make(chan time.Time)
 		go func() {
-			unlock := lockers[1](background, name)
+			unlock := lockWithRetries(lockers[1], name)
 			entered := time.Now()
 			unlock()
 			inside <- entered
