@@ -3,11 +3,13 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use anyhow::Context;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::{Running, http};
+use crate::support::server::free_port;
 use crate::support::time::within;
 use crate::{MILLI, Result};
 
@@ -19,15 +21,18 @@ pub struct Browser {
 
 impl Browser {
     pub async fn open(url: &str) -> Result<Self> {
-        let mut driver =
-            Running::start(Command::new("chromedriver").arg("--port=0").stderr(Stdio::null()))
-                .await?;
-        let port = loop {
-            if let Some((_, port)) = driver.line.split_once("successfully on port ") {
-                break port.trim_end_matches('.').parse()?;
-            }
-            driver.next_line().await?;
-        };
+        // With port 0, it picks a free IPv6 port, and exits if that port is in use on IPv4.
+        let port = free_port();
+        let mut command = Command::new("chromedriver");
+        command.arg(format!("--port={port}")).stderr(Stdio::null());
+        let mut driver = Running::start(&mut command).await?;
+        while !driver.line.contains("started successfully") {
+            let last = driver.line.clone();
+            driver
+                .next_line()
+                .await
+                .with_context(|| format!("chromedriver said {last:?}"))?;
+        }
         let mut browser = Self {
             driver,
             port,
