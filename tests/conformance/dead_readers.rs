@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lockwright::{Cache, Cached, Client};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::harness::Backend;
 use crate::support::time::with_timeout;
@@ -87,9 +87,13 @@ pub async fn lookups_go_on_while_a_write_waits_for_a_dead_reader(backend: &Backe
 pub async fn entries_outlast_a_pause_unless_they_are_written(backend: &Backend) -> Result {
     let frozen = Frozen::start(backend, Some(3 * SECOND)).await?;
     let writes = backend.client().await.cache::<u32>("c", 8);
+    let (real_start, start) = (std::time::Instant::now(), Instant::now());
     with_timeout("the write", writes.write("a").lock()).await?.unlock().await?;
     assert_eq!(frozen.cache.get_if_cached("b"), None);
 
+    // A paused clock has skipped the wait for the lease, which the frozen client measures in real
+    // time. On a real server the two clocks agree.
+    std::thread::sleep(start.elapsed().saturating_sub(real_start.elapsed()));
     frozen.resume.send(())?;
     // On a thread of its own, because the frozen client does not use this runtime's clock.
     let cache = frozen.cache.clone();
