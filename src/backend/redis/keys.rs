@@ -72,6 +72,7 @@ impl Keys {
     }
 
     /// The inverse of [`Keys::fenced_value`].
+    #[allow(dead_code, reason = "used only by the CLI")]
     pub fn fenced_name(&self, key: &str) -> Option<String> {
         self.lock_name(key.strip_suffix(":fenced")?)
     }
