@@ -57,7 +57,7 @@ async fn advice_keeps_the_redisson_format() {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn advice_keeps_tls() {
-    use crate::support::server::free_port;
+    use crate::support::server::ReservedPort;
     use crate::support::tls::{CertificateAuthority, server_arguments};
 
     let authority = CertificateAuthority::new();
@@ -82,7 +82,7 @@ async fn advice_keeps_tls() {
         ),
         ("redlocks://HOST", "no", "redlocks", "redlocks://"),
     ] {
-        let port = free_port();
+        let port = ReservedPort::for_cluster_node().number;
         let tls_arguments = server_arguments(&authority, port, "server");
         let mut arguments = vec!["--cluster-enabled", cluster_enabled];
         arguments.extend(tls_arguments.iter().map(String::as_str));

@@ -129,9 +129,11 @@ async fn standalone_server_and_invalid_urls_are_refused() {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn connects_over_tls() -> Result {
+    use crate::support::server::ReservedPort;
     use crate::support::tls::{CertificateAuthority, server_arguments};
 
-    let (authority, port) = (CertificateAuthority::new(), free_port());
+    let authority = CertificateAuthority::new();
+    let port = ReservedPort::for_cluster_node().number;
     let mut arguments = server_arguments(&authority, port, "server");
     arguments.extend(["--cluster-enabled", "yes", "--tls-cluster", "yes"].map(str::to_owned));
     let node = Server::start_with(&arguments.iter().map(String::as_str).collect::<Vec<_>>());

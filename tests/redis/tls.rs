@@ -8,7 +8,7 @@ use crate::Result;
 use crate::clients::wait_for_waiters;
 use crate::harness::command;
 use crate::support::logs;
-use crate::support::server::{Server, free_port};
+use crate::support::server::{ReservedPort, Server};
 use crate::support::tls::{CertificateAuthority, server_arguments};
 
 struct TlsServer {
@@ -22,8 +22,7 @@ impl TlsServer {
     fn start(host: &str, settings: &str) -> Self {
         let authority = CertificateAuthority::new();
         authority.sign("leaf", &format!("subjectAltName=DNS:{host}"));
-        // A cluster node also listens 10,000 ports higher.
-        let port = std::iter::repeat_with(free_port).find(|port| *port < 55_000).expect("a port");
+        let port = ReservedPort::for_cluster_node().number;
         let arguments = server_arguments(&authority, port, "leaf");
         let mut arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
         arguments.extend(["--tls-auth-clients", "no"]);

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use tokio::net::TcpSocket;
 
 use super::resp::Connection;
 
@@ -27,10 +28,15 @@ impl Server {
     /// Starts a server with extra arguments, such as `["--maxmemory", "2mb"]`.
     pub fn start_with(extra: &[&str]) -> Self {
         let dir = data_dir();
+        let reserve_port = if extra.contains(&"--cluster-enabled") {
+            ReservedPort::for_cluster_node
+        } else {
+            ReservedPort::new
+        };
         let extra: Vec<String> = extra.iter().map(|&arg| arg.to_owned()).collect();
         // Retry, because another process may bind the port before the server does.
         for _ in 0..20 {
-            let port = ReservedPort::new();
+            let port = reserve_port();
             if let Some(child) = spawn(&dir, port.number, &extra) {
                 return Self {
                     child,
@@ -176,19 +182,40 @@ pub fn data_dir() -> tempfile::TempDir {
 /// Another test therefore cannot take it before the server starts, or after it has been killed.
 pub struct ReservedPort {
     pub number: u16,
-    /// A connection to the port. The accepted end closes first, and so stays in `TIME_WAIT`.
-    _ends: [TcpStream; 2],
+    /// Connections to the port. Each accepted end closes first, and so stays in `TIME_WAIT`.
+    ends: Vec<TcpStream>,
 }
 
 impl ReservedPort {
     pub fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        Self::of(&TcpListener::bind("127.0.0.1:0").expect("a free port"))
+    }
+
+    /// Also reserves the port of the cluster bus, which is 10,000 higher.
+    pub fn for_cluster_node() -> Self {
+        loop {
+            let mut port = Self::new();
+            if let Some(bus) = port.number.checked_add(10_000).and_then(Self::if_unused) {
+                port.ends.extend(bus.ends);
+                return port;
+            }
+        }
+    }
+
+    fn if_unused(number: u16) -> Option<Self> {
+        let address = SocketAddr::from(([127, 0, 0, 1], number));
+        // Unlike a listener, this socket lacks `SO_REUSEADDR`, and so cannot take a reserved port.
+        TcpSocket::new_v4().expect("a socket").bind(address).ok()?;
+        Some(Self::of(&TcpListener::bind(address).ok()?))
+    }
+
+    fn of(listener: &TcpListener) -> Self {
         let address = listener.local_addr().expect("an address");
         let connecting = TcpStream::connect(address).expect("connect to the port");
         let (accepted, _) = listener.accept().expect("accept the connection");
         Self {
             number: address.port(),
-            _ends: [accepted, connecting],
+            ends: vec![accepted, connecting],
         }
     }
 }
