@@ -21,7 +21,7 @@ pub struct Browser {
 
 impl Browser {
     pub async fn open(url: &str) -> Result<Self> {
-        // With port 0, it picks a free IPv6 port, and exits if that port is in use on IPv4.
+        // With `--port=0`, chromedriver picks a free IPv6 port and exits if it is in use on IPv4.
         let port = free_port();
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={port}")).stderr(Stdio::null());
