@@ -41,6 +41,8 @@ pub struct Connection {
     is_up: AtomicBool,
     /// The client has closed it or was killed, so it is never restored.
     is_closed: AtomicBool,
+    /// What the client's distance adds to each round trip.
+    pub round_trip: Mutex<Duration>,
     events: UnboundedSender<EventInFlight>,
 }
 
@@ -88,6 +90,7 @@ impl Node {
             channel,
             is_up: AtomicBool::new(true),
             is_closed: AtomicBool::new(false),
+            round_trip: Mutex::default(),
             events,
         });
         self.connections.lock().unwrap().push(connection.clone());
@@ -129,7 +132,7 @@ impl Node {
         let event = codec::decode_event(&payload, lock_name).expect(&payload);
         for connection in self.connections() {
             if connection.channel == channel && connection.is_up() && !self.fault_one_in(50) {
-                let mut delay = self.latency();
+                let mut delay = self.latency(&connection);
                 if self.fault_one_in(50) {
                     delay += up_to(12 * SECOND);
                 }
@@ -143,12 +146,13 @@ impl Node {
     }
 
     /// Returns a random one-way network latency.
-    pub fn latency(&self) -> Duration {
-        if self.fault_one_in(50) {
+    pub fn latency(&self, connection: &Connection) -> Duration {
+        let jitter = if self.fault_one_in(50) {
             up_to(2 * SECOND)
         } else {
             up_to(4 * MILLI) + MILLI / 10
-        }
+        };
+        *connection.round_trip.lock().unwrap() / 2 + jitter
     }
 
     pub async fn break_one_connection(&self, outage: Duration) {
@@ -165,6 +169,21 @@ impl Node {
     /// Breaks a client's connection. Neither side notices.
     pub fn cut_off(&self, client_id: &str) {
         self.connection(client_id).is_up.store(false, SeqCst);
+    }
+
+    /// Breaks a client's connection. Both sides notice.
+    pub fn disconnect(&self, connection: &Connection) {
+        connection.is_up.store(false, SeqCst);
+        self.server().db.subscriptions.remove(&connection.channel);
+        connection.send(Event::Disconnected, Duration::ZERO);
+    }
+
+    /// Moves every client to a new primary, which has all the data.
+    pub fn fail_over(&self) {
+        for connection in self.connections() {
+            self.reconnect(&connection);
+            connection.send(Event::PrimaryChanged, Duration::ZERO);
+        }
     }
 
     /// Ends a connection for good. The server notices.

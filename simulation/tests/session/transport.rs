@@ -132,7 +132,7 @@ async fn deliver_calls(
             Err(error) => vec![Err(refusal(error)); batch.len()],
         };
         assert_eq!(replies.len(), batch.len());
-        let latency = node.latency();
+        let latency = node.latency(&connection);
         let is_dropped = node.fault_one_in(100);
         tokio::spawn(async move {
             sleep(latency).await;
@@ -162,7 +162,7 @@ impl SimulatedBackend {
         });
         let (reply_to, reply) = oneshot::channel();
         let _ = self.calls.send(CallInFlight {
-            arrives_at: Instant::now() + self.node.latency(),
+            arrives_at: Instant::now() + self.node.latency(&self.connection),
             operation,
             name,
             requests: requests.to_vec(),
@@ -172,15 +172,18 @@ impl SimulatedBackend {
             Ok(Ok(reply)) => {
                 reply.map(|it| codec::decode_reply(&it, requests[0].lease).expect(&it))
             }
-            _ => Err(BackendError::transient("request timed out")),
+            _ => {
+                tracing::trace!("no reply to {name}");
+                Err(BackendError::transient("request timed out"))
+            }
         }
     }
 
     /// Runs a call that is not part of the lock script.
     async fn round_trip<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
-        sleep(self.node.latency()).await;
+        sleep(self.node.latency(&self.connection)).await;
         let reply = self.connection.is_up().then(call);
-        sleep(self.node.latency()).await;
+        sleep(self.node.latency(&self.connection)).await;
         let reply = reply.filter(|_| self.connection.is_up());
         reply.ok_or(BackendError::transient("disconnected"))
     }
@@ -235,6 +238,10 @@ impl Backend for SimulatedBackend {
 
     fn is_connected(&self) -> bool {
         self.connection.is_up()
+    }
+
+    fn can_change_primary(&self) -> bool {
+        true
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {

@@ -1,15 +1,15 @@
 //! Interprets a program's steps. `locking` and `lookup` have the steps that use the library.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use super::observer::{Lineage, Property};
-use super::program::{Action, CLIENTS, Fault, Step};
+use super::program::{Action, CLIENTS, Fault, Mode, SICK_CLIENT, Step};
 use super::world::{Process, World};
-use crate::error::LockError;
 use crate::owner::Owner;
 
 /// What encloses the running step.
@@ -24,6 +24,8 @@ pub struct Caller {
     /// `close` waits for the enclosing work, and lets it use the client.
     pub is_uncancellable: bool,
     pub is_in_job: bool,
+    /// When the outermost enclosing load started.
+    pub in_load_since: Option<Instant>,
 }
 
 #[derive(Clone)]
@@ -31,6 +33,7 @@ pub struct EnclosingLock {
     pub name: &'static str,
     pub is_on_call_path: bool,
     pub owner: Option<Owner>,
+    pub has_max_hold: bool,
 }
 
 /// Runs its function when dropped, so that a cancelled step is observed too.
@@ -52,6 +55,7 @@ impl Caller {
             locks: Vec::new(),
             is_uncancellable: false,
             is_in_job: false,
+            in_load_since: None,
         }
     }
 
@@ -79,20 +83,24 @@ impl Caller {
         self.world.observer().check(property, holds, detail);
     }
 
-    /// Checks that the manual allows `error` in this program.
-    pub fn on_error(&self, name: &str, error: &LockError) {
-        self.event("error from", name);
-        let state = self.world.state(self.client);
-        let is_expected = match error {
-            LockError::Closed => state.close_called_at.is_some(),
-            LockError::Unavailable(_) => state.is_impaired,
-            LockError::Refused(message) => ["needs its own value", "cannot detach", "of memory"]
-                .iter()
-                .any(|reason| message.contains(reason)),
-            _ => true,
-        };
-        let detail = || format!("{name} failed with {error:?}");
-        self.check(Property::DocumentedError, is_expected, detail);
+    /// Returns whether the traffic's promises do not apply to this caller.
+    pub fn is_sick(&self) -> bool {
+        self.world.mode == Mode::OneSickParty && self.client == SICK_CLIENT
+    }
+
+    pub fn check_bound(&self, name: &str, started: Instant, bound: Option<Duration>) {
+        let waited = started.elapsed();
+        let is_kept = self.is_sick() || bound.is_none_or(|bound| waited <= bound);
+        let detail = || format!("{name} took {waited:?}, and the bound is {bound:?}");
+        self.check(Property::WaitIsBounded, is_kept, detail);
+    }
+
+    /// Counts a wait within another lock or load, until the result is dropped.
+    pub fn record_wait(&self) -> OnDrop<impl FnMut() + use<>> {
+        let count = u32::from(!self.locks.is_empty() || self.in_load_since.is_some());
+        let world = self.world.clone();
+        world.observer().nested_waits.started += count;
+        OnDrop(move || world.observer().nested_waits.ended += count)
     }
 
     /// Runs `work` in a task of the next client, with the current owner.
@@ -132,11 +140,22 @@ impl Caller {
                 let branches = body.into_iter().map(|step| self.step(step));
                 join_all(branches).map(drop).boxed()
             }
+            Action::Repeat(count) => self.clone().run(vec![body; count as usize].concat()),
+            Action::Arrivals { count, period } => self.arrive(count, period, body).boxed(),
             Action::Invalidate(key) => async { self.invalidate(key) }.boxed(),
             Action::Import => self.import().boxed(),
             Action::DropCache => async { self.world.drop_caches(self.client) }.boxed(),
             Action::Fault(fault) => self.fault(fault, body).boxed(),
         }
+    }
+
+    async fn arrive(&self, count: u32, period: Duration, body: Vec<Step>) {
+        let mut tasks = Vec::new();
+        for _ in 0..count {
+            tasks.push(tokio::spawn(self.clone().run(body.clone())));
+            sleep(period).await;
+        }
+        join_all(tasks).await.into_iter().for_each(Result::unwrap);
     }
 
     async fn fault(&self, fault: Fault, body: Vec<Step>) {
@@ -154,6 +173,9 @@ impl Caller {
             Fault::Kill => world.kill(client),
             Fault::Pause(length) => world.pause(client, length),
             Fault::Partition(length) => world.partition(client, length),
+            Fault::Disconnect(length) => world.disconnect(client, length),
+            Fault::Failover(length) => world.fail_over(length),
+            Fault::Stall(length) => advance(length).await,
             Fault::Close => world.start_closing(client),
             Fault::FillServer(length) => world.fill_server(length),
         }

@@ -1,4 +1,4 @@
-//! Generates random programs.
+//! Generates programs of a few short tasks, whose steps nest at random.
 //!
 //! Most steps are drawn independently. Some faults need three or four particular steps on one name,
 //! which would then be too rare, so those combinations are drawn as a whole, with random bodies.
@@ -7,8 +7,8 @@ use std::iter::repeat_with;
 use std::time::Duration;
 
 use super::program::{
-    Action, CLIENTS, Fault, Form, KEYS, LockStep, Lookup, NAMES, POOL_SIZE, Program, Step, Style,
-    Target, Task,
+    Action, CLIENTS, Fault, Form, KEYS, LockStep, Lookup, Mode, NAMES, POOL_SIZE, Program, Step,
+    Style, Target, Task,
 };
 use crate::protocol::Kind;
 use crate::{MILLI, SECOND, one_in, pick};
@@ -32,10 +32,9 @@ pub fn generate() -> Program {
     }
     fastrand::shuffle(&mut tasks);
     Program {
-        lease: pick(&[6, 30, 30]) * SECOND,
         cache_capacity: pick(&[1, 2, 64, 64]),
         keeps_free: one_in(8),
-        tasks,
+        ..Program::new(Mode::Nesting, pick(&[6, 30, 30]) * SECOND, tasks)
     }
 }
 
@@ -178,6 +177,7 @@ impl Generator {
             style: pick(&[Call, Call, TryCall, ToCompletion, Guard, Escape, Detach]),
             timeout: one_in(5).then(|| duration(&[0, 500, 3000])),
             max_hold: one_in(8).then(|| duration(&[300, 3000])),
+            bound: None,
         }
     }
 
@@ -202,6 +202,7 @@ impl Generator {
                 _ => Form::IfCached,
             },
             read_through_after: one_in(4).then(|| duration(&[100, 1000])),
+            bound: None,
         }
     }
 }
@@ -230,7 +231,7 @@ fn anywhere(step: Step) -> Step {
 }
 
 fn random_fault() -> Fault {
-    match fastrand::u8(..12) {
+    match fastrand::u8(..14) {
         0 | 1 => Fault::Hang,
         2 | 3 => Fault::DropAfter(duration(&[5, 20, 1000])),
         4 | 5 => Fault::ParkAfter(duration(&[0, 5, 20, 1000])),
@@ -238,6 +239,8 @@ fn random_fault() -> Fault {
         7 => Fault::Pause(duration(&[2000, 40_000])),
         8 => Fault::Partition(duration(&[2000, 40_000])),
         9 | 10 => Fault::Close,
+        11 => Fault::Disconnect(duration(&[2000, 10_000])),
+        12 => Fault::Failover(duration(&[2000])),
         _ => Fault::FillServer(duration(&[2000, 40_000])),
     }
 }
@@ -256,6 +259,6 @@ fn insert_fault(steps: &mut Vec<Step>, fault: Fault) {
 }
 
 /// Returns whole milliseconds, up to one of the limits.
-fn duration(limits: &[u32]) -> Duration {
+pub fn duration(limits: &[u32]) -> Duration {
     fastrand::u32(..=pick(limits)) * MILLI
 }

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use tokio::time::{Instant, sleep};
 
 use super::caller::{Caller, EnclosingLock, OnDrop};
+use super::errors::Call;
 use super::observer::Property;
 use super::program::{Fault, JOB, LockStep, Step, Style, Target};
 use crate::SECOND;
@@ -37,7 +38,7 @@ struct Attempt {
 impl Caller {
     pub async fn lock(&self, step: LockStep, body: Vec<Step>) {
         let (attempt, lock) = self.attempt(step);
-        let _activity = attempt.record_activity();
+        let _activity = (attempt.record_activity(), self.record_wait());
         let work = |held| attempt.clone().run_callee(held, body.clone());
         let result = match attempt.step.style {
             Style::Call => lock.call(work).await,
@@ -61,6 +62,7 @@ impl Caller {
             ..LockStep::new(JOB, Kind::Exclusive, Style::Call)
         });
         attempt.caller.is_in_job = true;
+        let _wait = self.record_wait();
         let has_succeeded = AtomicBool::new(false);
         let work = async |held| {
             let is_due = slot > self.world.observer().completed_slot;
@@ -157,17 +159,20 @@ impl Attempt {
     fn finish(&self, result: Result<(), LockError>) {
         self.end_wait();
         if let Err(error) = result {
-            self.caller.on_error(self.step.targets[0].name, &error);
+            self.caller
+                .on_error(self.step.targets[0].name, Call::Acquire(&self.step), &error);
         }
     }
 
     fn end_wait(&self) {
-        let single_attempt = (self.step.style == Style::TryCall).then_some(Duration::ZERO);
-        let Some(limit) = single_attempt.or(self.step.timeout) else {
+        if self.has_ended.swap(true, Relaxed) {
             return;
-        };
+        }
+        self.caller
+            .check_bound(self.step.targets[0].name, self.started, self.step.bound);
+        let single_attempt = (self.step.style == Style::TryCall).then_some(Duration::ZERO);
         let was_paused = matches!(self.caller.world.fault, Some(Fault::Pause(_)));
-        if !self.has_ended.swap(true, Relaxed) && !was_paused {
+        if let Some(limit) = single_attempt.or(self.step.timeout).filter(|_| !was_paused) {
             let waited = self.started.elapsed();
             let is_kept = waited <= limit.max(SECOND) + TIMEOUT_ALLOWANCE;
             let detail = || format!("{:?} waited {waited:?}", self.step);
@@ -246,6 +251,7 @@ impl Attempt {
                     Style::Call | Style::TryCall | Style::ToCompletion
                 ),
                 owner: Owner::current(),
+                has_max_hold: self.step.max_hold.is_some(),
             });
             if is_held() {
                 let is_held = is_held.clone();

@@ -1,6 +1,7 @@
 //! The steps that use a cache.
 
 use std::collections::HashMap;
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,8 +10,9 @@ use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::caller::{Caller, OnDrop};
+use super::errors::{Call, INVALID_KEY};
 use super::observer::{Activity, Property};
-use super::program::{Fault, Form, KEYS, Lookup, Step, Target};
+use super::program::{ABSENT, Fault, Form, INVALID, KEYS, Lookup, Mode, Step, Target};
 use crate::error::LockError;
 use crate::locks::LoadError;
 use crate::protocol::Kind;
@@ -37,7 +39,8 @@ impl Caller {
     pub async fn look_up(&self, lookup: Lookup, body: Vec<Step>) {
         let (name, key) = (lookup.key, key_of(lookup.key));
         self.event("looks up", name);
-        let wait = Wait::new(self.clone(), lookup);
+        let nested_waits = self.world.observer().nested_waits;
+        let (wait, _recorded) = (Wait::new(self.clone(), lookup), self.record_wait());
         let expected = |name| match (self.world.observer().row(name), lookup.form) {
             (row, Form::Single) => (name, row.visible),
             (row, _) => (name, row.visible.max(row.imported)),
@@ -50,9 +53,16 @@ impl Caller {
             keyed = keyed.read_through_after(limit);
             single = single.read_through_after(limit);
         }
-        // The body runs only in the first load.
-        let mut body = Some(body);
-        let mut load_all = |keys| wait.clone().load(keys, body.take().unwrap_or_default());
+        // A body with nested steps runs only in the first load.
+        let (mut body, has_loaded) = (body, AtomicBool::new(false));
+        let mut load_all = |keys| {
+            has_loaded.store(true, Relaxed);
+            let body = match self.world.mode {
+                Mode::Nesting => take(&mut body),
+                _ => body.clone(),
+            };
+            wait.clone().load(keys, body)
+        };
         let mut load = || load_all(vec![key.to_owned()]).map_ok(|rows| rows[0].1);
         let only = |value| HashMap::from([(key.to_owned(), value)]);
         let unshared = |error| match error {
@@ -63,7 +73,7 @@ impl Caller {
             Form::Get => keyed.get(key, load()).await.map(only),
             Form::GetWith => keyed.get_with(key, load).await.map(only).map_err(unshared),
             Form::Single => single.get_with(load).await.map(only).map_err(unshared),
-            Form::Many(_) => {
+            Form::Many(_) | Form::Page(..) => {
                 let keys = lookup.keys().into_iter().map(key_of);
                 keyed.get_many_with(keys, load_all).await.map_err(unshared)
             }
@@ -73,11 +83,27 @@ impl Caller {
             },
         };
         wait.end();
+        self.check_bound(name, wait.started, lookup.bound);
+        let call = Call::Lookup {
+            lookup,
+            started: wait.started,
+            nested_waits,
+            has_loaded: has_loaded.into_inner(),
+        };
         let values = match result {
             Ok(values) => values,
-            Err(error) => return self.on_error(name, &error),
+            Err(error) => return self.on_error(name, call, &error),
         };
         for (name, expected) in expected {
+            if name == ABSENT {
+                let detail = || "an absent key has a value".to_owned();
+                self.check(
+                    Property::Freshness,
+                    !values.contains_key(key_of(name)),
+                    detail,
+                );
+                continue;
+            }
             self.event("has the value of", name);
             let value = *values[key_of(name)];
             let detail = || format!("{name} is {value} after the write of {expected}");
@@ -94,7 +120,7 @@ impl Caller {
         });
         let cache = self.process().caches.lock().unwrap().keyed.clone();
         if let Err(error) = cache.clear_everywhere().await {
-            return self.on_error("c", &error);
+            return self.on_error("c", Call::Clear, &error);
         }
         self.event("has cleared", "c");
         let mut observer = self.world.observer();
@@ -134,14 +160,14 @@ impl Wait {
     }
 
     async fn load(
-        self,
+        mut self,
         keys: Vec<String>,
         body: Vec<Step>,
     ) -> Result<Vec<(String, u64)>, LockError> {
         self.end();
         let world = self.caller.world.clone();
         let is_missing = |name: &&str| keys.iter().any(|key| key == key_of(name));
-        let names: Vec<_> = KEYS.into_iter().filter(is_missing).collect();
+        let names: Vec<_> = self.lookup.keys().into_iter().filter(is_missing).collect();
         let mut rows = Vec::new();
         for &name in &names {
             self.caller.event("loads", name);
@@ -155,14 +181,22 @@ impl Wait {
         }
         let _activity =
             OnDrop(|| names.iter().for_each(|name| world.observer().row(name).loads.ended += 1));
+        self.caller.in_load_since.get_or_insert_with(Instant::now);
         self.caller.run(body).await;
+        if names.contains(&INVALID) {
+            return Err(LockError::Refused(INVALID_KEY.to_owned()));
+        }
+        rows.retain(|(key, _)| key != key_of(ABSENT));
         Ok(rows)
     }
 
     /// Checks the length of the wait, if nothing that the program did explains a long one.
     fn end(&self) {
         let (world, keys) = (&self.caller.world, self.lookup.keys());
-        if self.has_ended.swap(true, Relaxed) || matches!(world.fault, Some(Fault::Pause(_))) {
+        if self.has_ended.swap(true, Relaxed)
+            || world.mode != Mode::Nesting
+            || matches!(world.fault, Some(Fault::Pause(_)))
+        {
             return;
         }
         let (locks, loads) = activity(&self.caller, self.lookup);

@@ -1,10 +1,17 @@
-//! Random programs that combine every feature of the client, while one party is stuck.
+//! Random programs that combine every feature of the client.
 //!
-//! Each feature has a model of its own elsewhere. This test looks for the faults between them, and
-//! above all for waits without a bound. [`observer::Property`] lists what it checks. A feature is
-//! finished when the [`generator`] uses it.
+//! Each feature has a model of its own elsewhere. This test looks for the faults between them.
+//! [`observer::Property`] lists what it checks, in three groups:
+//!
+//! 1. Safety: exclusion, token order, freshness, and one success per slot.
+//! 2. Progress: one sick party delays the others only within the manual's bounds.
+//! 3. No false alarm: if all are healthy and there is no cycle, nothing fails, and each wait is
+//!    within a small factor of the work ahead of it.
+//!
+//! A feature is finished when [`generator`] or [`traffic`] uses it.
 
 mod caller;
+mod errors;
 mod generator;
 mod locking;
 mod lookup;
@@ -13,6 +20,7 @@ mod program;
 mod run;
 mod shrink;
 mod signal;
+mod traffic;
 mod windows;
 mod world;
 
@@ -30,7 +38,12 @@ const EXAMPLES: usize = 3;
 
 fn generate(seed: u64) -> Program {
     fastrand::seed(seed);
-    generator::generate()
+    match seed % 30 {
+        0..10 => traffic::healthy(),
+        10..12 => traffic::one_sick_party(),
+        12 => traffic::cycle(),
+        _ => generator::generate(),
+    }
 }
 
 #[test]
@@ -43,7 +56,7 @@ fn programs_are_safe_and_make_progress() {
         let Err(violation) = run(seed, &program) else {
             continue;
         };
-        let count = failures.entry(violation.property).or_default();
+        let count = failures.entry((program.mode, violation.property)).or_default();
         *count += 1;
         // A replay traces every run, so it shows only the original one.
         if *count <= EXAMPLES && !crate::is_replay() {

@@ -17,7 +17,12 @@ pub enum Property {
     TokenOrder,
     Freshness,
     OneSuccessPerSlot,
+    /// Each error has a cause that the manual gives.
     DocumentedError,
+    /// Nothing fails in a healthy client under steady traffic.
+    NoFalseAlarm,
+    /// Under steady traffic, a wait is within a small factor of the work ahead of it.
+    WaitIsBounded,
     NoWorkAfterClose,
     TimeoutIsKept,
     LookupIsPrompt,
@@ -74,6 +79,10 @@ pub struct Observer {
     rows: BTreeMap<&'static str, Row>,
     /// The latest slot for which `call_once` has reported a success.
     pub completed_slot: u64,
+    /// The lookups that have failed to end a cycle.
+    pub gave_way: u32,
+    /// The acquires and lookups within another lock, which a cycle needs two of.
+    pub nested_waits: Activity,
     pub violation: Option<Violation>,
     /// Covers every event and its time, to show that a seed replays exactly.
     pub fingerprint: DefaultHasher,
@@ -109,6 +118,8 @@ impl Observer {
             sections: Vec::new(),
             rows: BTreeMap::new(),
             completed_slot: 0,
+            gave_way: 0,
+            nested_waits: Activity::default(),
             violation: None,
             fingerprint: DefaultHasher::new(),
         }

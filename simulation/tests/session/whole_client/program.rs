@@ -3,6 +3,7 @@
 //! Any tree of steps is a valid program, so shrinking can remove any part. The interpreter adds the
 //! `timeout` or `max_hold` that the manual asks of a program which could otherwise deadlock.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::protocol::Kind;
@@ -14,16 +15,41 @@ pub const POOL_SIZE: u32 = 2;
 pub const NAMES: [&str; 6] = ["a", "b", "c:x", "c:y", "c:z", "pool"];
 pub const KEYS: [&str; 3] = ["c:x", "c:y", "c:z"];
 
+/// Further keys, which only pages and `write_all` use. They sort before [`KEYS`].
+pub static ROWS: LazyLock<Vec<&str>> =
+    LazyLock::new(|| (0..60).map(|row| &*format!("c:r{row:02}").leak()).collect());
+
+/// A key that loads leave out, and one that makes them fail.
+pub const ABSENT: &str = "c:absent";
+pub const INVALID: &str = "c:invalid";
+
 /// The scheduled job shares its lock with ordinary callers.
 pub const JOB: &str = "a";
 
 #[derive(Clone, Debug)]
 pub struct Program {
+    pub mode: Mode,
     pub lease: Duration,
     pub cache_capacity: usize,
+    pub cache_lease: Option<Duration>,
     pub keeps_free: bool,
+    pub round_trips: [Duration; CLIENTS],
     pub tasks: Vec<Task>,
 }
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Mode {
+    /// A few short tasks that nest any steps, with at most one fault. Each error needs a cause.
+    Nesting,
+    /// Steady traffic without a fault or a cycle. Nothing fails, and each wait has a `bound`.
+    Healthy,
+    /// The same for all clients but [`SICK_CLIENT`], which has a fault.
+    OneSickParty,
+    /// The same, but writes wait for each other in a cycle, and one lookup fails.
+    Cycle,
+}
+
+pub const SICK_CLIENT: usize = CLIENTS - 1;
 
 #[derive(Clone, Debug)]
 pub struct Task {
@@ -55,6 +81,13 @@ pub enum Action {
     Sequence,
     /// Runs the steps of the body concurrently.
     Join,
+    /// Runs the body this many times, in order.
+    Repeat(u32),
+    /// Starts the body in a new task after each period, whether or not the earlier ones have ended.
+    Arrivals {
+        count: u32,
+        period: Duration,
+    },
     Invalidate(&'static str),
     /// Changes every row without a lock, and then clears the keyed cache everywhere.
     Import,
@@ -70,6 +103,8 @@ pub struct LockStep {
     pub style: Style,
     pub timeout: Option<Duration>,
     pub max_hold: Option<Duration>,
+    /// The longest wait that the work ahead of it explains.
+    pub bound: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +130,8 @@ pub struct Lookup {
     pub key: &'static str,
     pub form: Form,
     pub read_through_after: Option<Duration>,
+    /// The longest time that the work ahead of it and its own loads explain.
+    pub bound: Option<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -105,6 +142,8 @@ pub enum Form {
     Single,
     /// `get_many_with`, for the key and this many of those that follow it.
     Many(usize),
+    /// `get_many_with`, for the key, this many [`ROWS`], and possibly [`ABSENT`] or [`INVALID`].
+    Page(usize, Option<&'static str>),
     IfCached,
 }
 
@@ -120,6 +159,12 @@ pub enum Fault {
     Pause(Duration),
     /// Only its requests are lost.
     Partition(Duration),
+    /// It notices at once.
+    Disconnect(Duration),
+    /// Every client is disconnected, and then moves to a new primary.
+    Failover(Duration),
+    /// The runtime is blocked, so no task of any client runs.
+    Stall(Duration),
     Close,
     FillServer(Duration),
 }
@@ -143,9 +188,33 @@ impl Step {
     }
 }
 
+impl Program {
+    pub fn new(mode: Mode, lease: Duration, tasks: Vec<Task>) -> Self {
+        Self {
+            mode,
+            lease,
+            cache_capacity: 64,
+            cache_lease: None,
+            keeps_free: false,
+            round_trips: [Duration::ZERO; CLIENTS],
+            tasks,
+        }
+    }
+}
+
 impl Lookup {
+    pub fn new(key: &'static str, form: Form) -> Self {
+        Self {
+            key,
+            form,
+            read_through_after: None,
+            bound: None,
+        }
+    }
+
     pub fn keys(&self) -> Vec<&'static str> {
         let further = match self.form {
+            Form::Page(rows, odd) => return [&[self.key], &ROWS[..rows], odd.as_slice()].concat(),
             Form::Many(further) => further,
             _ => 0,
         };
@@ -161,6 +230,7 @@ impl LockStep {
             style,
             timeout: None,
             max_hold: None,
+            bound: None,
         }
     }
 }

@@ -9,15 +9,18 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::caller::Caller;
+use super::errors::LOOKUP_TIMEOUT;
 use super::locking::{AFTERLIFE, IMPOSED_LIMIT};
 use super::observer::{Property, Violation};
-use super::program::{Action, CLIENTS, Fault, NAMES, Program, Step, Style, count};
+use super::program::{Action, CLIENTS, Fault, Mode, NAMES, Program, Step, count};
 use super::world::World;
 use crate::SECOND;
 
-/// The bounds of the manual's table of implicit waits.
+/// How long a lookup takes to give way in a cycle, or to pass a load that may wait for it.
 const GIVES_WAY_AFTER: Duration = Duration::from_secs(7);
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Each wait of the steady traffic has a bound of its own. This one catches a wait that never ends.
+const TRAFFIC_TIME: Duration = Duration::from_secs(20_000);
 
 /// Returns the fingerprint of the run.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -37,7 +40,10 @@ pub async fn run(seed: u64, program: &Program) -> Result<u64, Violation> {
         }
     }
 
-    let bound = progress_bound(program, fault);
+    let bound = match program.mode {
+        Mode::Nesting => progress_bound(program, fault),
+        _ => TRAFFIC_TIME,
+    };
     let finish = async |tasks| {
         let results = timeout(bound, join_all(tasks)).await;
         let detail = || format!("a task is still waiting after {bound:?}");
@@ -72,7 +78,12 @@ fn progress_bound(program: &Program, fault: Option<Fault>) -> Duration {
             Action::Sleep(length) => length,
             Action::Lookup(lookup) => GIVES_WAY_AFTER * lookup.keys().len() as u32,
             Action::Lock(_) | Action::Once { .. } => IMPOSED_LIMIT + AFTERLIFE,
-            Action::Fault(Fault::Pause(length) | Fault::Partition(length)) => length,
+            Action::Fault(
+                Fault::Pause(length)
+                | Fault::Partition(length)
+                | Fault::Disconnect(length)
+                | Fault::Failover(length),
+            ) => length,
             _ => Duration::ZERO,
         };
         steps.iter().map(|it| of_step(it) + own_time(&it.body)).sum()
@@ -84,17 +95,16 @@ fn progress_bound(program: &Program, fault: Option<Fault>) -> Duration {
     work + recovery + LOOKUP_TIMEOUT * slow_lookups + SECOND
 }
 
-/// Counts the waits that only the timeout of a lookup may end.
+/// Counts the waits that only a long bound may end. [`Mode::Cycle`] checks those that end sooner.
 fn slow_lookups(steps: &[Step]) -> u32 {
     let is_lookup = |step: &Step| matches!(step.action, Action::Lookup(_));
-    let hangs = |step: &Step| step.fault() == Some(Fault::Hang);
+    let may_block = |step: &Step| match step.action {
+        Action::Lock(_) | Action::Once { .. } | Action::Lookup(_) => true,
+        _ => step.fault() == Some(Fault::Hang),
+    };
     let of_step = |step: &Step| match &step.action {
-        // The client cannot see that a bare guard, or a caller in another client, is in the way.
-        Action::Lock(lock) if matches!(lock.style, Style::Guard | Style::Detach) => {
-            count(&step.body, is_lookup)
-        }
-        Action::Remote => count(&step.body, is_lookup),
-        Action::Lookup(_) => count(&step.body, hangs) + slow_lookups(&step.body),
+        Action::Lock(_) | Action::Once { .. } => count(&step.body, is_lookup),
+        Action::Lookup(_) => count(&step.body, may_block),
         _ => slow_lookups(&step.body),
     };
     steps.iter().map(of_step).sum()

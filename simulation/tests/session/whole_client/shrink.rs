@@ -44,11 +44,11 @@ fn simplified_steps(steps: &[Step]) -> Vec<Vec<Step>> {
 
 impl Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        writeln!(
-            f,
-            "lease {:?}, cache capacity {}, keep_free {}",
-            self.lease, self.cache_capacity, self.keeps_free
-        )?;
+        let settings = Self {
+            tasks: Vec::new(),
+            ..*self
+        };
+        writeln!(f, "{settings:?}")?;
         for task in &self.tasks {
             writeln!(f, "task in client {}", task.client)?;
             write_steps(f, &task.steps, 2)?;

@@ -2,19 +2,15 @@
 //! Each test moves its fault through the whole operation, a millisecond at a time.
 
 use super::generator::{in_order, sleep_for, write};
-use super::program::{Action, Fault, Form, Lookup, Program, Step, Task};
+use super::program::{Action, Fault, Form, Lookup, Mode, Program, Step, Task};
 use super::run::run;
 use crate::{MILLI, SECOND};
 
 /// Runs one task in each client.
 fn assert_passes(tasks: Vec<Vec<Step>>) {
     let tasks = tasks.into_iter().enumerate();
-    let program = Program {
-        lease: 6 * SECOND,
-        cache_capacity: 64,
-        keeps_free: false,
-        tasks: tasks.map(|(client, steps)| Task { client, steps }).collect(),
-    };
+    let tasks = tasks.map(|(client, steps)| Task { client, steps }).collect();
+    let program = Program::new(Mode::Nesting, 6 * SECOND, tasks);
     if let Err(violation) = run(0, &program) {
         panic!("{violation:?}\n{program}");
     }
@@ -23,11 +19,7 @@ fn assert_passes(tasks: Vec<Vec<Step>>) {
 #[test]
 fn lookup_is_parked_at_any_point_behind_a_writer() {
     for millis in 0..60 {
-        let lookup = Action::Lookup(Lookup {
-            key: "c:x",
-            form: Form::GetWith,
-            read_through_after: None,
-        });
+        let lookup = Action::Lookup(Lookup::new("c:x", Form::GetWith));
         let park = Action::Fault(Fault::ParkAfter(millis * MILLI));
         assert_passes(vec![
             vec![

@@ -10,7 +10,7 @@ use simulation::LOCK_SCRIPT;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::observer::{Observer, Property};
-use super::program::{CLIENTS, Fault, KEYS, Program};
+use super::program::{CLIENTS, Fault, KEYS, Mode, Program};
 use super::signal::Signal;
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::locks::{Cache, Cached};
@@ -22,10 +22,12 @@ pub const UNAVAILABLE_AFTER: Duration = Duration::from_secs(4);
 pub struct World {
     pub node: Arc<Node>,
     pub clients: Vec<Process>,
+    pub mode: Mode,
     pub lease: Duration,
     /// The program's fault, if it has one.
     pub fault: Option<Fault>,
     cache_capacity: usize,
+    pub cache_lease: Option<Duration>,
     observer: Mutex<Observer>,
     pub parked: Mutex<Vec<BoxFuture<'static, ()>>>,
     /// Ends the work that hangs.
@@ -55,11 +57,14 @@ pub struct State {
 }
 
 impl Caches {
-    fn new(table: &Arc<LockTable>, capacity: usize) -> Self {
-        Self {
-            keyed: Cache::new(table.clone(), "c".to_owned(), capacity),
-            single: KEYS.map(|name| Cached::new(table.entry(name.to_owned()))),
+    fn new(table: &Arc<LockTable>, capacity: usize, lease: Option<Duration>) -> Self {
+        let mut keyed = Cache::new(table.clone(), "c".to_owned(), capacity);
+        let mut single = KEYS.map(|name| Cached::new(table.entry(name.to_owned())));
+        if let Some(lease) = lease {
+            keyed = keyed.lease(lease);
+            single = single.map(|cached| cached.lease(lease));
         }
+        Self { keyed, single }
     }
 }
 
@@ -67,7 +72,7 @@ impl World {
     pub fn new(program: &Program, fault: Option<Fault>) -> Arc<Self> {
         let node = Node::new(LOCK_SCRIPT);
         node.heal();
-        let connect = |index| {
+        let connect = |index: usize| {
             let id = format!("c{index}");
             let config = SessionConfig {
                 client_id: id.clone(),
@@ -79,10 +84,12 @@ impl World {
                 false => IdlePolicy::Release,
             };
             let session = Session::start(transport::open(&node, &id), config);
+            *node.connection(&id).round_trip.lock().unwrap() = program.round_trips[index];
             let table = LockTable::new(session, idle_policy);
+            let caches = Caches::new(&table, program.cache_capacity, program.cache_lease);
             Process {
                 id,
-                caches: Mutex::new(Caches::new(&table, program.cache_capacity)),
+                caches: Mutex::new(caches),
                 table,
                 state: Signal::default(),
             }
@@ -90,7 +97,9 @@ impl World {
         Arc::new(Self {
             clients: (0..CLIENTS).map(connect).collect(),
             node,
+            mode: program.mode,
             lease: program.lease,
+            cache_lease: program.cache_lease,
             fault,
             cache_capacity: program.cache_capacity,
             observer: Mutex::new(Observer::new()),
@@ -109,7 +118,7 @@ impl World {
 
     pub fn drop_caches(&self, client: usize) {
         let Process { table, caches, .. } = &self.clients[client];
-        *caches.lock().unwrap() = Caches::new(table, self.cache_capacity);
+        *caches.lock().unwrap() = Caches::new(table, self.cache_capacity, self.cache_lease);
     }
 
     /// Runs application code of `client`. Returns `None` if that client is killed.
@@ -148,6 +157,23 @@ impl World {
         let (node, id) = (self.node.clone(), self.clients[client].id.clone());
         node.cut_off(&id);
         self.after(length, move || node.reconnect(&node.connection(&id)));
+    }
+
+    pub fn disconnect(self: &Arc<Self>, client: usize, length: Duration) {
+        self.impair(client, |_| ());
+        let node = self.node.clone();
+        let connection = node.connection(&self.clients[client].id);
+        node.disconnect(&connection);
+        self.after(length, move || node.reconnect(&connection));
+    }
+
+    pub fn fail_over(self: &Arc<Self>, length: Duration) {
+        let node = self.node.clone();
+        for (client, Process { id, .. }) in self.clients.iter().enumerate() {
+            self.impair(client, |_| ());
+            node.disconnect(&node.connection(id));
+        }
+        self.after(length, move || node.fail_over());
     }
 
     pub fn fill_server(self: &Arc<Self>, length: Duration) {

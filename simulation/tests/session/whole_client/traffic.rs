@@ -1,0 +1,300 @@
+//! Generates programs of steady traffic, in which each wait has a bound.
+//!
+//! Lookups of one popular key arrive without waiting for each other, while writers and jobs repeat
+//! their work. The bounds follow from the manual's table of implicit waits and from the length of
+//! that work. Removing steps only removes work, so they still hold while a program is shrunk.
+
+use std::iter::repeat_with;
+use std::time::Duration;
+
+use super::generator::{duration, in_order};
+use super::program::{
+    ABSENT, Action, CLIENTS, Fault, Form, INVALID, KEYS, LockStep, Lookup, Mode, POOL_SIZE,
+    Program, ROWS, SICK_CLIENT, Step, Style, Target, Task,
+};
+use crate::protocol::Kind;
+use crate::{MILLI, SECOND, one_in, pick, up_to};
+
+const LEASE: Duration = Duration::from_secs(30);
+
+/// The key that the traffic is about.
+const HOT: &str = KEYS[1];
+
+/// A write waits for one load that is shorter than this, and otherwise for two.
+const SLOW_LOAD: Duration = Duration::from_millis(4900);
+
+/// The work of one program.
+struct Traffic {
+    /// The clients that run it.
+    clients: usize,
+    load: Duration,
+    write: Duration,
+    writers: u32,
+    /// How many [`ROWS`] each write includes.
+    written_rows: usize,
+    /// The allowance for the requests of one acquire or lookup.
+    slack: Duration,
+    /// What a sick party may add to each wait of a lookup, and of a write.
+    lookup_delay: Duration,
+    write_delay: Duration,
+}
+
+pub fn healthy() -> Program {
+    let mut program = Program::new(Mode::Healthy, LEASE, Vec::new());
+    let mut traffic = Traffic::new(&mut program, CLIENTS);
+    if one_in(8) {
+        // Only a write that comes during the stall may fail a load.
+        let stall = duration(&[9000]);
+        (traffic.writers, traffic.lookup_delay) = (0, stall + 2 * SECOND);
+        let stall = vec![sleep(up_to(2 * traffic.load)), fault(Fault::Stall(stall))];
+        program.tasks = [traffic.readers(), vec![traffic.task(stall)]].concat();
+        return program;
+    }
+    if traffic.load < SLOW_LOAD && one_in(4) {
+        program.cache_lease = Some(pick(&[2, 30]) * SECOND).filter(|it| *it > 2 * traffic.slack);
+    }
+    if one_in(5) {
+        traffic.written_rows = pick(&[3, ROWS.len() - 1]);
+    }
+    program.tasks = [traffic.readers(), traffic.writers()].concat();
+    match fastrand::u8(..4) {
+        0 => program.tasks.extend(traffic.jobs()),
+        1 => program.tasks.extend(traffic.lookups_within_writes()),
+        _ => {}
+    }
+    program
+}
+
+pub fn one_sick_party() -> Program {
+    let mut program = Program::new(Mode::OneSickParty, LEASE, Vec::new());
+    let mut traffic = Traffic::new(&mut program, SICK_CLIENT);
+    // Long work would hide the delay that the sick party causes.
+    (traffic.load, traffic.write) = (duration(&[20, 1000]), duration(&[20]));
+    traffic.writers = traffic.writers.max(1);
+    let form = pick(&[Form::Get, Form::GetWith, Form::Single, Form::Page(3, None)]);
+    let look_up = |load| Step::new(Action::Lookup(Lookup::new(HOT, form)), load);
+    let mut jobs = Vec::new();
+    let sickness = match fastrand::u8(..4) {
+        // A reader dies, during its load or with the value in its cache.
+        0 | 1 => {
+            (traffic.lookup_delay, traffic.write_delay) = (SECOND, 8 * SECOND);
+            let silence = pick(&[Fault::Kill, Fault::Pause(100 * SECOND)]);
+            let dying = vec![sleep(up_to(traffic.load)), fault(silence)];
+            match fastrand::u8(..3) {
+                0 => in_order([vec![look_up(vec![])], dying].concat()),
+                1 => look_up(dying),
+                _ => Step::new(Action::AsOwner, [look_up(dying)]),
+            }
+        }
+        // Every load of one process hangs.
+        2 => {
+            (traffic.lookup_delay, traffic.write_delay) = (6 * SECOND, LEASE + 2 * SECOND);
+            let (count, period) = (pick(&[1, 40]), SECOND);
+            let lookup = look_up(vec![fault(Fault::Hang)]);
+            Step::new(Action::Arrivals { count, period }, [lookup])
+        }
+        // A writer dies.
+        _ => {
+            let delay = LEASE + 2 * SECOND;
+            (traffic.lookup_delay, traffic.write_delay) = (delay, delay);
+            jobs = traffic.jobs();
+            let write = LockStep::new(HOT, Kind::Write, Style::Call);
+            Step::new(Action::Lock(write), [sleep(SECOND), fault(Fault::Kill)])
+        }
+    };
+    let sick = Task {
+        client: SICK_CLIENT,
+        steps: vec![sleep(up_to(4 * traffic.load)), sickness],
+    };
+    // These go on for as long as the sick party can have an effect.
+    let (count, period) = (100, traffic.write_delay / 60);
+    let lookups = Step::new(Action::Arrivals { count, period }, [traffic.lookup()]);
+    let others = vec![traffic.task(vec![lookups]), sick];
+    program.tasks = [traffic.writers(), jobs, others].concat();
+    program
+}
+
+/// Each write needs the key of the next, while ordinary lookups wait for all of them.
+pub fn cycle() -> Program {
+    let mut program = Program::new(Mode::Cycle, LEASE, Vec::new());
+    let traffic = Traffic::new(&mut program, CLIENTS);
+    let (keys, bound) = (
+        &KEYS[..fastrand::usize(2..=3)],
+        9 * SECOND + 4 * traffic.slack,
+    );
+    let look_up = |key| {
+        let lookup = Lookup {
+            bound: Some(bound),
+            ..Lookup::new(key, pick(&[Form::Get, Form::GetWith, Form::Single]))
+        };
+        Step::new(Action::Lookup(lookup), [])
+    };
+    let write = |key, body| lock(LockStep::new(key, Kind::Write, Style::Call), bound, body);
+    for (index, key) in keys.iter().enumerate() {
+        let needs_next = match keys.get(index + 1) {
+            Some(next) if one_in(3) => write(next, vec![]),
+            next => look_up(next.unwrap_or(&keys[0])),
+        };
+        let (count, period) = (5, SECOND);
+        let lookups = Step::new(Action::Arrivals { count, period }, [look_up(key)]);
+        program.tasks.extend([
+            traffic.task(vec![write(key, vec![sleep(SECOND), needs_next])]),
+            traffic.task(vec![sleep(SECOND), lookups]),
+        ]);
+    }
+    program
+}
+
+impl Traffic {
+    fn new(program: &mut Program, clients: usize) -> Self {
+        if one_in(3) {
+            program.round_trips = program.round_trips.map(|_| pick(&[0, 40, 300, 300]) * MILLI);
+        }
+        let round_trip = program.round_trips.into_iter().max().unwrap() + 10 * MILLI;
+        Self {
+            clients,
+            load: duration(&[20, 400, 2000, 2000, 9000, 20_000]) + MILLI,
+            write: duration(&[20, 20, 400, 9000, 20_000]) + MILLI,
+            writers: pick(&[0, 1, 1, 1, 2]),
+            written_rows: 0,
+            slack: 8 * round_trip + 250 * MILLI,
+            lookup_delay: Duration::ZERO,
+            write_delay: Duration::ZERO,
+        }
+    }
+
+    fn task(&self, steps: Vec<Step>) -> Task {
+        let client = fastrand::usize(..self.clients);
+        Task { client, steps }
+    }
+
+    /// Returns how long a write waits once the other writers are out of its way.
+    fn wait_for_loads(&self) -> Duration {
+        let loads = if self.load + self.slack < SLOW_LOAD {
+            1
+        } else {
+            2
+        };
+        // A write of several keys starts over with twice the patience, so it takes a few passes.
+        let passes = if self.written_rows > 0 { 6 } else { 1 };
+        passes * (loads * self.load + self.slack)
+    }
+
+    fn write_bound(&self) -> Duration {
+        self.writers * (self.wait_for_loads() + self.write) - self.write + self.write_delay
+    }
+
+    /// A lookup waits for the writes ahead of it and for a load that may be of no use to it. Then it
+    /// runs or shares another.
+    fn lookup_bound(&self) -> Duration {
+        let writes = self.writers * (self.wait_for_loads() + self.write);
+        writes + 2 * (self.load + self.slack) + self.lookup_delay
+    }
+
+    fn lookup(&self) -> Step {
+        self.lookup_as(pick(&[
+            Form::Get,
+            Form::GetWith,
+            Form::GetWith,
+            Form::Single,
+        ]))
+    }
+
+    fn lookup_as(&self, form: Form) -> Step {
+        // A page first loads the keys that are free, and then waits for the others.
+        let rounds = if matches!(form, Form::Page(..)) { 2 } else { 1 };
+        let lookup = Lookup {
+            bound: Some(rounds * self.lookup_bound()),
+            ..Lookup::new(HOT, form)
+        };
+        Step::new(Action::Lookup(lookup), [sleep(self.load)])
+    }
+
+    /// One to four streams of lookups, which may arrive faster than they can be loaded.
+    fn readers(&self) -> Vec<Task> {
+        let rows = self.written_rows.max(pick(&[0, 0, 3]));
+        let reader = || {
+            let lookup = match fastrand::u8(..9) {
+                0 | 1 => self.lookup_as(Form::Page(rows, None)),
+                2 | 3 => self.lookup_as(Form::Page(rows, Some(ABSENT))),
+                4 => Step::new(Action::AsOwner, [self.lookup()]),
+                _ => self.lookup(),
+            };
+            let count = fastrand::u32(5..=30);
+            let period = (self.load + self.slack).mul_f64(pick(&[0.1, 0.3, 1.0]));
+            let arrivals = Step::new(Action::Arrivals { count, period }, [lookup]);
+            self.task(vec![sleep(up_to(self.load)), arrivals])
+        };
+        let mut readers: Vec<_> = repeat_with(reader).take(fastrand::usize(1..=4)).collect();
+        if one_in(6) {
+            let page = Lookup::new(HOT, Form::Page(rows, Some(INVALID)));
+            let steps = vec![Step::new(Action::Lookup(page), [sleep(self.load)])];
+            readers.push(Task {
+                steps,
+                ..readers[0]
+            });
+        }
+        readers
+    }
+
+    fn writers(&self) -> Vec<Task> {
+        let writer = |_| {
+            let mut write = LockStep::new(HOT, Kind::Write, Style::ToCompletion);
+            let rows = ROWS[..self.written_rows].iter();
+            let kind = Kind::Write;
+            write.targets.splice(..0, rows.map(|name| Target { name, kind }));
+            let pause = sleep(up_to(2 * (self.load + self.slack)));
+            let write = lock(write, self.write_bound(), vec![sleep(self.write)]);
+            self.task(vec![Step::new(Action::Repeat(3), [pause, write])])
+        };
+        (0..self.writers).map(writer).collect()
+    }
+
+    /// More workers than their pool or lock admits. Each job begins with a lookup.
+    fn jobs(&self) -> Vec<Task> {
+        const WORKERS: u32 = 4;
+        let pool = LockStep::new("pool", Kind::Semaphore { limit: POOL_SIZE }, Style::Call);
+        let mut queue = pick(&[pool, LockStep::new("a", Kind::Fair, Style::Call)]);
+        let work = duration(&[20, 2000, 20_000]);
+        let bound = 2 * WORKERS * (self.lookup_bound() + work + self.slack);
+        let worker = |index| {
+            // One worker also needs a lock, which sorts before the semaphore.
+            if index == WORKERS - 1 && queue.targets[0].name == "pool" {
+                let kind = Kind::Exclusive;
+                queue.targets.insert(0, Target { name: "b", kind });
+            }
+            let job = lock(queue.clone(), bound, vec![self.lookup(), sleep(work)]);
+            self.task(vec![Step::new(Action::Repeat(2), [job])])
+        };
+        (0..WORKERS).map(worker).collect()
+    }
+
+    /// A chain without a cycle: a write waits for a write that waits for the popular key.
+    fn lookups_within_writes(&self) -> Vec<Task> {
+        let bound = self.lookup_bound() + 3 * self.slack;
+        let write = |key, lookup| {
+            let write = LockStep::new(key, Kind::Write, Style::ToCompletion);
+            let steps = [sleep(up_to(self.load)), lock(write, bound, vec![lookup])];
+            self.task(vec![Step::new(Action::Repeat(2), steps)])
+        };
+        let second = Lookup {
+            bound: Some(bound),
+            ..Lookup::new(KEYS[0], Form::GetWith)
+        };
+        let second = Step::new(Action::Lookup(second), []);
+        vec![write(KEYS[0], self.lookup()), write(KEYS[2], second)]
+    }
+}
+
+fn lock(mut step: LockStep, bound: Duration, body: Vec<Step>) -> Step {
+    step.bound = Some(bound);
+    Step::new(Action::Lock(step), body)
+}
+
+fn sleep(length: Duration) -> Step {
+    Step::new(Action::Sleep(length), [])
+}
+
+fn fault(fault: Fault) -> Step {
+    Step::new(Action::Fault(fault), [])
+}
