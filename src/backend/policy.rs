@@ -6,7 +6,8 @@
 //! only adds a handshake to its load.
 //!
 //! A lock's own lease must not make a slow link unusable. It never shortens the limits of a
-//! handshake, and it shortens the response timeout only as far as the round-trip time allows.
+//! handshake, and it shortens the response timeout only as far as the round-trip time allows. The
+//! short leases of a cache do not count at all: losing one costs less than leaving a slow server.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -64,6 +65,7 @@ impl ConnectionPolicy {
     pub fn observe(&self, operation: Operation, request: &Request) {
         use Operation::{Acquire, Assign, Reenter, Renew, Transfer, TryAcquire};
         if request.lease < self.client_lease
+            && !request.is_for_cache()
             && matches!(
                 operation,
                 Acquire | TryAcquire | Reenter | Renew | Assign | Transfer

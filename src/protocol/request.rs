@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ALL_PERMITS, HANDOFF_LEASE, kept_ticket, ticket_number};
+use super::{ALL_PERMITS, HANDOFF_LEASE, TicketId, generation, kept_ticket, ticket_number, volume};
 
 /// The lock primitive that a request belongs to.
 ///
@@ -133,6 +133,13 @@ impl Request {
     /// delayed renewal cannot shorten it and its expiry is not mistaken for a crash.
     pub fn kept_ticket(&self) -> Arc<str> {
         kept_ticket(&self.ticket).into()
+    }
+
+    /// Returns whether a cache makes this request on its own behalf.
+    pub fn is_for_cache(&self) -> bool {
+        self.lock.starts_with(volume::PREFIX)
+            || self.lock.starts_with(generation::PREFIX)
+            || TicketId::parse(&self.ticket).is_for_cache()
     }
 
     /// Returns whether the lease is too short for the default waiter timeouts.
