@@ -363,8 +363,7 @@ pub fn cache_revoked(lock: &str, holder: &str) {
 pub fn cache_cannot_be_cleared(lock: &str) {
     warn!(
         lock,
-        "the ACL denies this lock, so clear_everywhere does not reach this cache \
-         (allow the name, and restart the process)"
+        "the ACL denies this lock, so clear_everywhere does not reach this cache (allow the name)"
     );
 }
 
@@ -381,9 +380,13 @@ pub fn lookup_gave_way(lock: &str, held: &str) {
         target: "lockwright::local",
         lock,
         held,
-        "possible deadlock: a cache lookup fails, because others wait for a lock that its caller \
-         holds (look the key up before acquiring that lock, or include it in write_all)"
+        "possible deadlock: a cache lookup fails, because the key's writer waits for a lock that its \
+         caller holds (look the key up before acquiring that lock, or include it in write_all)"
     );
+}
+
+pub fn lookups_read_through(lock: &str, failure: &impl Display) {
+    warn!(lock, %failure, "the backend refuses a cache's read lock, so lookups read through");
 }
 
 pub fn owner_not_assigned(lock: &str, failure: &impl Display) {

@@ -350,6 +350,13 @@ impl Lock {
             };
             Ok(part.map(Acquired::from))
         });
+        let wait = pin!(async {
+            tokio::select! {
+                biased;
+                result = wait => result,
+                never = self.relay_probes() => match never {},
+            }
+        });
         let wait = pin!(self.with_deadlock_warning(wait));
         let result = match limit {
             MAX_WAIT => wait.await,

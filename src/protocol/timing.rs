@@ -15,10 +15,6 @@ pub const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 /// volume leases.
 pub const COVERED_LEASE: Duration = Duration::from_secs(10 * 60);
 
-/// The default lease of a cache's volume lease, and so the time for which a crashed cache blocks
-/// writers. It costs a renewal every two seconds.
-pub const CACHE_LEASE: Duration = Duration::from_secs(6);
-
 /// The longest pause between two passes of the watchdog. With a short lease, it is a quarter of that.
 pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -14,11 +14,11 @@ use simulation::{LOCK_SCRIPT, seeds};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::Clock;
-use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
+use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig, cache_timing};
 use crate::error::LockError;
 use crate::locks::{Cache, LoadError};
 use crate::node::Node;
-use crate::protocol::timing::{CACHE_LEASE, COVERED_LEASE};
+use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::{
     Backend, Capabilities, Grant, Kind, LockInfo, Operation, Reply, Request, Result,
 };
@@ -215,7 +215,7 @@ async fn run(seed: u64, bug: Option<Bug>) {
     fastrand::seed(seed);
     let (node, rows) = (Node::new(LOCK_SCRIPT), Arc::default());
     let lease = pick(&[2, 6, 30]) * SECOND;
-    let volume_lease = lease.min(CACHE_LEASE);
+    let volume_lease = lease.min(cache_timing::LEASE);
     let start = |id: &str, bug| {
         let mut handle = transport::open(&node, id);
         handle.backend = Arc::new(Faulty {

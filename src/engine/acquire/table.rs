@@ -14,6 +14,7 @@ use hashbrown::hash_table::Entry;
 use smallvec::SmallVec;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::engine::cache::volume::Volumes;
 use crate::engine::lease::waiters::Waiters;
 use crate::engine::local::claim::Claim;
 use crate::engine::local::queue::{LocalQueue, Permit, Turn};
@@ -57,6 +58,7 @@ pub struct LockTable {
     idle_policy: IdlePolicy,
     entries: Mutex<HashTable<Registration>>,
     hasher: RandomState,
+    volumes: Mutex<Weak<Volumes>>,
 }
 
 /// Like its entry, it stores the hash, so that a name is hashed only once.
@@ -105,7 +107,16 @@ impl LockTable {
             idle_policy,
             entries: Mutex::default(),
             hasher: RandomState::new(),
+            volumes: Mutex::default(),
         })
+    }
+
+    /// Returns the volume leases of this client's caches.
+    pub fn volumes(&self) -> Arc<Volumes> {
+        let mut shared = self.volumes.lock_unpoisoned();
+        let volumes = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&volumes);
+        volumes
     }
 
     pub fn entry(self: &Arc<Self>, name: String) -> Arc<LockEntry> {

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use crate::engine::session::ticket::EndObserver;
+use crate::engine::session::ticket::{CacheHold, EndObserver, Role, SharedDeadline, Ticket};
 use crate::sync::MutexExt;
 
 /// Tells a cache which of its values it can free.
@@ -26,9 +27,28 @@ pub struct Ended {
 }
 
 #[derive(Debug)]
-pub(super) struct GenerationObserver(pub Arc<EndedEntries>);
+struct GenerationObserver(Arc<EndedEntries>);
 
 impl EndedEntries {
+    /// Returns the role of a value's hold, which reports its end here.
+    pub fn entry_role(self: &Arc<Self>, volume: Option<Arc<Ticket>>) -> Role {
+        let observer = self.clone();
+        Role::Entry(CacheHold { volume, observer })
+    }
+
+    pub(super) fn generation_role(
+        self: &Arc<Self>,
+        volume: Option<Arc<Ticket>>,
+        now: Instant,
+    ) -> Role {
+        let observer = Arc::new(GenerationObserver(self.clone()));
+        Role::Generation(CacheHold { volume, observer }, SharedDeadline::new(now))
+    }
+
+    pub(super) fn add_generation(&self) {
+        self.add(|ended| ended.has_generation = true);
+    }
+
     /// Takes no lock.
     pub fn is_empty(&self) -> bool {
         !self.has_any.load(SeqCst)
@@ -62,6 +82,6 @@ impl EndObserver for EndedEntries {
 
 impl EndObserver for GenerationObserver {
     fn on_end(&self, _lock: &Arc<str>) {
-        self.0.add(|ended| ended.has_generation = true);
+        self.0.add_generation();
     }
 }

@@ -1,35 +1,46 @@
 //! The read hold on a cache as a whole, which lets any process clear the cache.
 //!
-//! A value is cached only if this hold began before its load, and its entry lapses before the hold is
-//! released. A hit checks nothing more, because the entry's ticket follows this one's lease.
+//! A value is cached only if this hold began before its load, and is served only while it lasts.
 //!
 //! No lookup waits for the hold: while it cannot be had, values are loaded but not cached. Nor does
 //! it wait for a load, so clearing a cache cancels nothing.
+//!
+//! An ACL that lists lock names may deny this one. Caching then goes on without it, and the cache asks
+//! again after each volume lease. Once the lock is allowed, the cache drops what it has, because it
+//! may have missed a clearing.
 
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use tokio::time::{Instant, sleep};
 
 use super::ended::EndedEntries;
-use super::generation_policy;
 use super::read::CachedRead;
-use super::volume::{CoveredRead, Volumes};
+use super::volume::{Covered, CoveredRead, Volumes};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::renewal::renew;
 use crate::engine::session::ticket::{Standing, Ticket};
-use crate::protocol::{Cause, Kind, Result, TicketTags, generation};
+use crate::protocol::timing::COVERED_LEASE;
+use crate::protocol::{Cause, Kind, TicketTags, generation};
 use crate::sync::MutexExt;
 use crate::telemetry;
 
-/// The time from one clearing of a cache to the next, as one hold has observed it.
+/// The time from one clearing of a cache to the next.
 #[derive(Clone)]
-pub struct Generation {
-    ticket: Option<Arc<Ticket>>,
-    /// Unique within the client. A hold inherits it from one that has lapsed but was never removed.
-    id: u64,
+pub enum Generation {
+    /// That of a cache which cannot be cleared by other processes.
+    Endless,
+    Held {
+        ticket: Arc<Ticket>,
+        /// Unique within the client. A hold inherits it from one that has lapsed but was never removed.
+        id: u64,
+    },
+    /// The time for which an ACL denies the lock.
+    Denied { has_ended: Arc<AtomicBool> },
 }
 
 /// One cache's holds on itself: one for each shard and length of lease.
@@ -38,7 +49,7 @@ pub struct Generations {
     ended: Arc<EndedEntries>,
     slots: Mutex<Vec<Slot>>,
     /// After `slots`, so that the holds are released before their volume leases.
-    pub volumes: Arc<Volumes>,
+    volumes: Arc<Volumes>,
 }
 
 struct Slot {
@@ -47,52 +58,61 @@ struct Slot {
     /// One that has lapsed stays until it is replaced, so that its successor can continue its generation.
     hold: Option<CachedRead>,
     generation_id: u64,
-    /// An ACL denies the lock. Caching goes on without it, as it did before this lock existed.
-    is_denied: bool,
+    /// The flag of the [`Generation::Denied`] that is in progress.
+    denial: Option<Arc<AtomicBool>>,
     refresh: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
 impl Generation {
-    /// For a cache that cannot be cleared by other processes.
-    pub const ENDLESS: Self = Self {
-        ticket: None,
-        id: 0,
-    };
-
     /// Returns whether no clearing can have completed since the hold began.
     pub fn is_current(&self) -> bool {
-        self.ticket.as_ref().is_none_or(|ticket| ticket.is_held())
+        match self {
+            Self::Held { ticket, .. } => ticket.is_held(),
+            _ => !self.is_released(),
+        }
+    }
+
+    /// Like [`is_current`](Self::is_current), but takes no mutex if it is.
+    pub fn is_current_at(&self, now: Instant) -> bool {
+        match self {
+            Self::Held { ticket, .. } => ticket.is_held_at(now),
+            _ => !self.is_released(),
+        }
     }
 
     pub fn is_released(&self) -> bool {
-        self.ticket.as_ref().is_some_and(|ticket| ticket.is_ended())
+        match self {
+            Self::Endless => false,
+            Self::Held { ticket, .. } => ticket.is_ended(),
+            Self::Denied { has_ended } => has_ended.load(SeqCst),
+        }
     }
 
     /// Returns whether the hold was given up for a client that clears the cache.
     pub fn is_cleared(&self) -> bool {
-        self.ticket.as_ref().is_some_and(|ticket| ticket.is_contended())
+        matches!(self, Self::Held { ticket, .. } if ticket.is_contended())
     }
 
     /// Returns whether no clearing came between the two holds.
     pub fn is_same_as(&self, other: &Self) -> bool {
-        self.id == other.id
-    }
-
-    /// Makes `entry` lapse when this generation ends.
-    pub fn limit(&self, entry: &CachedRead) {
-        if let Some(ticket) = &self.ticket {
-            entry.ticket.also_end_with(ticket.clone());
+        match (self, other) {
+            (Self::Endless, Self::Endless) => true,
+            (Self::Held { id, .. }, Self::Held { id: other, .. }) => id == other,
+            (Self::Denied { has_ended }, Self::Denied { has_ended: other }) => {
+                Arc::ptr_eq(has_ended, other)
+            }
+            _ => false,
         }
     }
 }
 
 impl Generations {
-    pub fn new(cache: Arc<str>, ended: Arc<EndedEntries>) -> Arc<Self> {
+    pub fn new(cache: Arc<str>, ended: Arc<EndedEntries>, volumes: Arc<Volumes>) -> Arc<Self> {
         Arc::new(Self {
             cache,
             ended,
             slots: Mutex::default(),
-            volumes: Arc::default(),
+            volumes,
         })
     }
 
@@ -146,7 +166,7 @@ impl Generations {
                 lease,
                 hold: None,
                 generation_id: 0,
-                is_denied: false,
+                denial: None,
                 refresh: None,
             });
             slots.len() - 1
@@ -156,15 +176,15 @@ impl Generations {
 
 impl Slot {
     fn generation(&self) -> Option<Generation> {
-        Some(Generation {
-            ticket: Some(self.hold.as_ref()?.ticket.clone()),
+        Some(Generation::Held {
+            ticket: self.hold.as_ref()?.ticket.clone(),
             id: self.generation_id,
         })
     }
 
     fn valid(&self) -> Option<Generation> {
-        if self.is_denied {
-            return Some(Generation::ENDLESS);
+        if let Some(has_ended) = self.denial.clone() {
+            return Some(Generation::Denied { has_ended });
         }
         let is_valid = self.hold.as_ref()?.ticket.standing() == Standing::Valid;
         self.generation().filter(|_| is_valid)
@@ -208,34 +228,46 @@ struct Refresh {
     previous: Option<Arc<Ticket>>,
 }
 
+#[allow(clippy::large_enum_variant, reason = "it is never stored")]
+enum Refreshed {
+    /// The previous hold is valid again.
+    Confirmed,
+    Acquired(CachedRead),
+    /// The cache is being cleared.
+    Busy,
+    Denied,
+    Failed,
+}
+
 impl Refresh {
     async fn run(self, is_previous_unbroken: Option<impl Future<Output = bool>>) {
         let result = match self.confirm_previous().await {
-            true => Ok(None),
+            true => Refreshed::Confirmed,
             false => self.acquire().await,
         };
-        let is_denied = result.as_ref().is_err_and(|error| *error.cause() == Cause::Denied);
-        if is_denied {
-            telemetry::cache_cannot_be_cleared(&self.lock);
-        }
-        let hold = result.ok().flatten().and_then(CachedRead::new);
-        let is_continued = match is_previous_unbroken.filter(|_| hold.is_some()) {
-            Some(is_unbroken) => is_unbroken.await,
-            None => false,
+        let is_continued = match (&result, is_previous_unbroken) {
+            (Refreshed::Acquired(_), Some(is_unbroken)) => is_unbroken.await,
+            _ => false,
         };
         let Some(owner) = self.owner.upgrade() else {
             return;
         };
         let mut slots = owner.slots.lock_unpoisoned();
         let slot = &mut slots[self.index];
-        (slot.refresh, slot.is_denied) = (None, is_denied);
-        if let Some(hold) = hold.as_ref().filter(|_| !is_continued) {
-            slot.generation_id = hold.ticket.sequence;
-        }
-        let replaced = hold.and_then(|hold| slot.hold.replace(hold));
-        drop(slots);
-        if let Some(replaced) = replaced {
-            replaced.release();
+        slot.refresh = None;
+        match result {
+            Refreshed::Failed => {}
+            Refreshed::Denied => self.begin_denial(slot),
+            Refreshed::Confirmed | Refreshed::Busy => self.end_denial(slot),
+            Refreshed::Acquired(hold) => {
+                self.end_denial(slot);
+                if !is_continued {
+                    slot.generation_id = hold.ticket.sequence;
+                }
+                let replaced = slot.hold.replace(hold);
+                drop(slots);
+                replaced.into_iter().for_each(CachedRead::release);
+            }
         }
     }
 
@@ -250,29 +282,62 @@ impl Refresh {
         ticket.standing() == Standing::Valid
     }
 
-    async fn acquire(&self) -> Result<Option<OwnedTicket>> {
-        let Self {
-            session,
-            lock,
-            lease,
-            ..
-        } = self;
-        let policy = || generation_policy(&self.ended);
+    async fn acquire(&self) -> Refreshed {
+        let (session, lock) = (&self.session, &self.lock);
+        let role = |volume| self.ended.generation_role(volume, session.backend.clock()());
         let read = CoveredRead {
             lock,
             cache: lock,
-            lease: *lease,
-            policy: policy(),
+            owner: None,
+            volume_lease: self.lease,
+            lease: COVERED_LEASE,
         };
-        if let Some(covered) = self.volumes.try_read(session, read).await {
-            return Ok(Some(covered));
+        let result = match self.volumes.try_read(session, read, role).await {
+            Covered::Granted(hold) => Ok(Some(hold)),
+            Covered::Busy => Ok(None),
+            Covered::Unavailable => {
+                let tags = TicketTags {
+                    is_for_cache: true,
+                    ..TicketTags::default()
+                };
+                let ticket = session.register(lock.clone(), Kind::Read, 1, None, self.lease, &tags);
+                ticket.set_role(role(None));
+                OwnedTicket::new(session.clone(), ticket).attempt().await
+            }
+        };
+        match result {
+            Ok(hold) => hold.and_then(CachedRead::new).map_or(Refreshed::Busy, Refreshed::Acquired),
+            Err(error) if *error.cause() == Cause::Denied => Refreshed::Denied,
+            Err(_) => Refreshed::Failed,
         }
-        let tags = TicketTags {
-            is_for_cache: true,
-            ..TicketTags::default()
+    }
+
+    fn begin_denial(&self, slot: &mut Slot) {
+        if slot.denial.is_some() {
+            return;
+        }
+        telemetry::cache_cannot_be_cleared(&self.lock);
+        let has_ended = slot.denial.insert(Arc::default()).clone();
+        let (session, owner) = (Arc::downgrade(&self.session), self.owner.clone());
+        let (index, lease) = (self.index, self.lease);
+        let refresh = move || {
+            let (session, owner) = session.upgrade().zip(owner.upgrade())?;
+            Some(owner.slots.lock_unpoisoned()[index].refresh(&owner, &session, index))
         };
-        let ticket = session.register(lock.clone(), Kind::Read, 1, None, *lease, &tags);
-        ticket.set_policy(policy());
-        OwnedTicket::new(session.clone(), ticket).attempt().await
+        // No miss would ask again while the cache only has hits.
+        self.session.tasks.spawn(async move {
+            while !has_ended.load(SeqCst) {
+                sleep(lease).await;
+                refresh()?.await;
+            }
+            Some(())
+        });
+    }
+
+    fn end_denial(&self, slot: &mut Slot) {
+        if let Some(has_ended) = slot.denial.take() {
+            has_ended.store(true, SeqCst);
+            self.ended.add_generation();
+        }
     }
 }

@@ -1,65 +1,61 @@
-//! The holds of caches. The layers below know them only by their tickets' [`Policy`].
+//! The holds that keep cached values coherent, and what writers do about them.
+//!
+//! A value is loaded and kept under a read lock on its key, which the cache releases as soon as a
+//! writer waits. The write starts only after that, so no lookup sees a value from before a completed
+//! write. `locks::cache` has the lookups and the values, and this module has their holds.
+//!
+//! # The life of an entry
+//!
+//! An entry's hold has a lease of ten minutes, so that an idle cache costs the server little. It is
+//! trusted only while the client also has a short [`volume`] lease, and while the cache's
+//! [`generation`] lasts. A hit reads the deadlines of all three, and sends nothing.
+//!
+//! | State | Event | Next state |
+//! |---|---|---|
+//! | Loading | The load returns a value | Valid. If a writer waits by then, the callers get the value, and the hold is released |
+//! | Loading | A writer waits | Loading. The load [answers](signal::answer_writers) the writer for its first 5 s |
+//! | Loading | The writer has waited for [`timing::load_limit`], a client lease by default | Gone. **The load is cancelled** with `TimedOut` |
+//! | Loading | The volume lease ends | Loading, after a pause for a new hold. If the old one is gone, a writer waits, or the backend stays away for a client lease, **the load is cancelled** with `Lost` |
+//! | Loading | The hold itself expires, or the backend forgets it | Gone. **The load is cancelled** with `Lost` |
+//! | Valid | A writer waits, the cache is cleared, or the entry is evicted | Gone: the hold is released |
+//! | Valid | The connection is lost | Unconfirmed, until a renewal shows that the hold still exists |
+//! | Valid | The volume lease ends | Lapsed |
+//! | Lapsed | A lookup gets a new hold, and finds that the old one still exists | Valid, without a load |
+//!
+//! A load that may read through is never cancelled for its hold: it goes on, and is not cached. Any
+//! load is also dropped with a caller that runs it in its own future, as `get` does.
+//!
+//! # The path of a miss
+//!
+//! The first miss of a cache sends three requests, one after another. None of them queues.
+//!
+//! 1. `try` for the exclusive lock `lockwright:volume:<client>:<n>`, unless another cache of the client
+//!    has this volume lease already.
+//! 2. `try` for a read lock on `lockwright:cache:<i>:<cache>`, the generation. A `Cached` has none.
+//! 3. `try` for a read lock on `<cache>:<key>`, whose ticket names the volume lease.
+//!
+//! Later misses send only the third. If that is busy, the lookup queues with a short lease, and repeats
+//! the third request once it is granted. A cluster needs the first two for each shard. Redlock, etcd
+//! and ZooKeeper have no volume leases, so their holds have the client's lease.
 //!
 //! | Module | Job |
 //! |---|---|
+//! | [`timing`] | The time constants |
 //! | [`read`] | The hold of one cached value |
-//! | [`volume`] | The short lease that covers a cache's long holds |
+//! | [`volume`] | The short lease that covers a client's long holds |
 //! | [`generation`] | The hold on a cache as a whole, which lets any process clear it |
-//! | [`writer`] | What a client's writers do about caches, with the three modules below |
-//! | [`revoker`] | Removes the holds of a cache that has crashed |
-//! | [`obstacle`] | Finds the holds for which a writer steps aside |
-//! | [`failover`] | Repeats the invalidations that a former primary may not have passed on |
 //! | [`ended`] | Tells a cache which values it can free |
+//! | [`signal`] | Messages through a lock's queue |
+//! | [`writer`] | What a client's writers do about caches, with the two modules below |
+//! | [`blocked`] | Steps aside for a silent cache, and revokes the holds of one that has crashed |
+//! | [`failover`] | Repeats the invalidations that a former primary may not have passed on |
 
+mod blocked;
 pub mod ended;
 mod failover;
 pub mod generation;
-mod obstacle;
 pub mod read;
-mod revoker;
+pub mod signal;
+pub mod timing;
 pub mod volume;
 pub mod writer;
-
-use std::sync::Arc;
-
-use self::ended::{EndedEntries, GenerationObserver};
-use crate::engine::session::ticket::{Loss, OnContention, OnDisconnect, Policy, Renewal, Ticket};
-
-/// Returns the policy of a value's read hold, while the value is loaded and while it is cached.
-pub fn entry_policy(ended: &Arc<EndedEntries>) -> Policy {
-    Policy {
-        on_contention: OnContention::Release,
-        on_disconnect: OnDisconnect::Revalidate,
-        loss: Loss::Routine,
-        observer: Some(ended.clone()),
-        ..Policy::ORDINARY
-    }
-}
-
-/// Adapts a policy to a hold with a long lease that `volume` covers.
-fn covered_policy(uncovered: Policy, volume: Arc<Ticket>) -> Policy {
-    Policy {
-        ends_with: Some(volume),
-        renewal: Renewal::Late,
-        ..uncovered
-    }
-}
-
-fn generation_policy(ended: &Arc<EndedEntries>) -> Policy {
-    Policy {
-        has_dependents: true,
-        observer: Some(Arc::new(GenerationObserver(ended.clone()))),
-        ..entry_policy(ended)
-    }
-}
-
-fn volume_policy() -> Policy {
-    Policy {
-        has_dependents: true,
-        on_disconnect: OnDisconnect::Revalidate,
-        // A blocked runtime cannot release entries, so writers must be able to revoke them.
-        renewal: Renewal::WatchdogOnly,
-        loss: Loss::Routine,
-        ..Policy::ORDINARY
-    }
-}

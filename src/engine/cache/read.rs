@@ -11,7 +11,7 @@ use crate::engine::session::release::release;
 use crate::engine::session::renewal::apply_renewal;
 use crate::engine::session::ticket::{Standing, Ticket};
 use crate::error::LockError;
-use crate::protocol::{Feature, Operation, Reply};
+use crate::protocol::{BackendError, Feature, Operation, Reply};
 
 pub struct CachedRead {
     session: Arc<Session>,
@@ -30,22 +30,13 @@ impl CachedRead {
         })
     }
 
-    /// Asks the backend whether the hold has lasted since its grant. If the caller has had another
-    /// read lock since before this call, nothing has been written under the name since that grant.
+    /// Like [`is_unbroken`], and `false` after an error.
     pub fn is_unbroken(&self) -> impl Future<Output = bool> + Send + use<> {
         let (session, ticket) = (self.session.clone(), self.ticket.clone());
-        async move {
-            let sent_at = ticket.now();
-            let Ok(reply) = session.backend.call(Operation::Renew, &ticket.request).await else {
-                return false;
-            };
-            apply_renewal(&session, &ticket, reply, sent_at);
-            // A duplicate of the first request can have recreated a revoked hold, with a higher token.
-            matches!(reply, Reply::Granted(grant) if grant.token <= ticket.last_token())
-        }
+        async move { is_unbroken(&session, &ticket).await == Ok(true) }
     }
 
-    /// Unlike a drop, this informs the policy's observer.
+    /// Unlike a drop, this tells the cache.
     pub(super) fn release(self) {
         self.ticket.end();
     }
@@ -64,6 +55,19 @@ impl CachedRead {
             Ok(())
         }
     }
+}
+
+/// Asks the backend whether a hold has lasted since its grant. If the caller has had another read lock
+/// since before this call, nothing has been written under the name since that grant.
+pub async fn is_unbroken(
+    session: &Arc<Session>,
+    ticket: &Arc<Ticket>,
+) -> Result<bool, BackendError> {
+    let sent_at = ticket.now();
+    let reply = session.backend.call(Operation::Renew, &ticket.request).await?;
+    apply_renewal(session, ticket, reply, sent_at);
+    // A duplicate of the first request can have recreated a revoked hold, with a higher token.
+    Ok(matches!(reply, Reply::Granted(grant) if grant.token <= ticket.last_token()))
 }
 
 impl Drop for CachedRead {

@@ -2,7 +2,7 @@
 //!
 //! Renewing every entry's hold would cost the backend clients times keys. Instead, the holds get a
 //! long lease, and are trusted only while one short lease, the volume lease, is held as well. After
-//! a crash that lease ends, and [a writer revokes the holds](super::revoker).
+//! a crash that lease ends, and [a writer revokes the holds](super::blocked).
 //!
 //! * The volume lease is held before a ticket names it, and is never acquired again.
 //! * A covered ticket never queues, so a crash cannot leave a waiter with a long lease behind.
@@ -17,25 +17,22 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::time::Instant;
 
-use super::{covered_policy, volume_policy};
+use super::timing::REFUSAL_TIME;
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
-use crate::engine::session::ticket::Policy;
-use crate::protocol::timing::COVERED_LEASE;
+use crate::engine::session::ticket::{Role, SharedDeadline, Ticket};
+use crate::owner::Owner;
 use crate::protocol::volume;
 use crate::protocol::{BackendError, Feature, Kind, Request, TicketTags};
 use crate::sync::MutexExt;
-
-/// How long a cache uses ordinary holds after the backend has refused a volume lease.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many names are tried to find one on a given shard.
 const MAX_CANDIDATES: usize = 10_000;
 
 static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
 
-/// One cache's volume leases: one for each shard, so that a failed shard affects only its own keys.
-/// Dropping this releases them.
+/// The volume leases that a client's caches share: one for each length and shard, so that a failed
+/// shard affects only its own keys. They are released with the last cache.
 #[derive(Default)]
 pub struct Volumes {
     volumes: Mutex<Vec<Volume>>,
@@ -45,10 +42,19 @@ pub struct CoveredRead<'a> {
     pub lock: &'a Arc<str>,
     /// What listings show as the cache's name. `lock` starts with it.
     pub cache: &'a str,
-    /// The length of the volume lease.
+    pub owner: Option<&'a Owner>,
+    pub volume_lease: Duration,
+    /// The hold's own lease, for which it blocks an older client that knows nothing of volume leases.
     pub lease: Duration,
-    /// What the hold's policy would be without a volume lease.
-    pub policy: Policy,
+}
+
+/// The result of one attempt to acquire a covered hold.
+#[allow(clippy::large_enum_variant, reason = "it is never stored")]
+pub enum Covered {
+    Granted(OwnedTicket),
+    Busy,
+    /// A request has failed, or no volume lease can cover this hold.
+    Unavailable,
 }
 
 #[derive(Clone)]
@@ -65,43 +71,48 @@ struct Failure {
 }
 
 impl Volumes {
-    /// Returns whether holds can be covered by a volume lease of the length `lease`.
-    pub fn are_available(session: &Session, lease: Duration) -> bool {
-        lease < COVERED_LEASE && session.capabilities().supports(Feature::PerLockLeases)
-    }
-
-    /// Makes one attempt to read-lock a name under a volume lease.
+    /// Makes one attempt to read-lock a name under a volume lease. `role` receives that lease.
     pub async fn try_read(
         &self,
         session: &Arc<Session>,
         read: CoveredRead<'_>,
-    ) -> Option<OwnedTicket> {
-        let CoveredRead {
-            lock,
-            cache,
-            lease,
-            policy,
-        } = read;
-        if !Self::are_available(session, lease) {
+        role: impl FnOnce(Option<Arc<Ticket>>) -> Role,
+    ) -> Covered {
+        let Some((number, volume)) = self.held_volume(session, &read).await else {
+            return Covered::Unavailable;
+        };
+        let ticket = session.registry.register(&TicketTags::default(), |id| {
+            let id = volume::covered_ticket(&id, read.cache, number);
+            Request {
+                owner: read.owner.map(Owner::encoded),
+                ..Request::new(read.lock.clone(), id.into(), Kind::Read, 1, read.lease)
+            }
+        });
+        ticket.set_role(role(Some(volume)));
+        match OwnedTicket::new(session.clone(), ticket).attempt().await {
+            Ok(Some(hold)) if hold.ticket.is_held() => Covered::Granted(hold),
+            Ok(None) => Covered::Busy,
+            _ => Covered::Unavailable,
+        }
+    }
+
+    /// Returns the number and the ticket of the volume lease that can cover `read`.
+    async fn held_volume(
+        &self,
+        session: &Arc<Session>,
+        read: &CoveredRead<'_>,
+    ) -> Option<(u64, Arc<Ticket>)> {
+        let has_own_leases = session.capabilities().supports(Feature::PerLockLeases);
+        if !has_own_leases || read.volume_lease >= read.lease {
             return None;
         }
-        let Volume { number, hold, .. } = self.volume_for(session, lock, lease)?;
+        let Volume { number, hold, .. } = self.volume_for(session, read.lock, read.volume_lease)?;
         let volume = hold.await.ok()?;
         // If the server has restarted, the load would lose its lock at the next renewal.
         if volume.ticket.needs_revalidation() {
             volume.renew(None).await.ok()?;
         }
-        if !volume.ticket.is_held() {
-            return None;
-        }
-        let ticket = session.registry.register(&TicketTags::default(), |id| {
-            let id = volume::covered_ticket(&id, cache, number);
-            Request::new(lock.clone(), id.into(), Kind::Read, 1, COVERED_LEASE)
-        });
-        ticket.set_policy(covered_policy(policy, volume.ticket.clone()));
-        let hold = OwnedTicket::new(session.clone(), ticket).attempt().await.ok()??;
-        hold.ticket.follow_parent();
-        hold.ticket.is_held().then_some(hold)
+        volume.ticket.is_held().then(|| (number, volume.ticket.clone()))
     }
 
     fn volume_for(&self, session: &Arc<Session>, lock: &str, lease: Duration) -> Option<Volume> {
@@ -163,13 +174,13 @@ async fn acquire(
         lease,
         &TicketTags::default(),
     );
-    ticket.set_policy(volume_policy());
+    ticket.set_role(Role::Volume(SharedDeadline::new(ticket.now())));
     match OwnedTicket::new(session, ticket).attempt().await {
         Ok(Some(hold)) => {
             hold.ticket.move_to_background();
             Ok(Arc::new(hold))
         }
-        Err(BackendError::Permanent(_)) => Err(Failure::after(RETRY_INTERVAL)),
+        Err(BackendError::Permanent(_)) => Err(Failure::after(REFUSAL_TIME)),
         // The first lookups after an outage must get covered holds, since entries keep theirs.
         _ => Err(Failure::after(Duration::ZERO)),
     }

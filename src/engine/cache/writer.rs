@@ -2,20 +2,16 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-
+use super::blocked::BlockedLocks;
 use super::failover::RecentWrites;
-use super::obstacle;
-use super::revoker::Revoker;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
-use crate::engine::session::waiting::{AcquireObserver, Obstacle};
+use crate::engine::session::waiting::{AcquireObserver, Aside};
 use crate::protocol::{Feature, Reply};
 
 #[derive(Default)]
 pub struct Writers {
-    revoker: Arc<Revoker>,
+    blocked: Arc<BlockedLocks>,
     recent_writes: RecentWrites,
 }
 
@@ -25,26 +21,16 @@ fn shares_locks_with_caches(session: &Session) -> bool {
 }
 
 impl AcquireObserver for Writers {
-    fn on_not_granted(&self, session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply) {
-        if shares_locks_with_caches(session)
-            && session.capabilities().supports(Feature::PerLockLeases)
-        {
-            self.revoker.on_not_granted(session, ticket, reply);
-        }
-    }
-
-    fn find_obstacle<'a>(
+    fn on_not_granted(
         &self,
-        session: &'a Session,
-        lock: &'a str,
-    ) -> BoxFuture<'a, Option<Obstacle>> {
-        async move {
-            match shares_locks_with_caches(session) {
-                true => obstacle::find(session, lock).await,
-                false => None,
-            }
+        session: &Arc<Session>,
+        ticket: &Arc<Ticket>,
+        reply: Reply,
+        aside: Option<&Arc<Aside>>,
+    ) {
+        if shares_locks_with_caches(session) {
+            self.blocked.on_not_granted(session, ticket, reply, aside);
         }
-        .boxed()
     }
 
     fn on_write_granted(&self, session: &Session, lock: &Arc<str>) {

@@ -1,11 +1,12 @@
 //! The background task that renews leases, enforces deadlines, and releases holds that have run out.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::engine::session::Session;
 use crate::engine::session::release::release;
@@ -14,8 +15,8 @@ use crate::engine::session::shutdown::exit::on_runtime_gone;
 use crate::engine::session::ticket::Ticket;
 use crate::protocol::timing::{EARLY_RENEWAL_DELAY, WATCHDOG_INTERVAL};
 
-/// How often per lease, at least, a pass includes the holds that have a parent.
-const DEPENDENT_PASSES_PER_LEASE: u32 = 6;
+/// A renewal that stands in for a probe is followed by one if its reply takes longer than this.
+const PROBE_DELAY: Duration = Duration::from_millis(100);
 
 pub fn spawn(session: &Arc<Session>, early_renewals: UnboundedReceiver<EarlyRenewal>) {
     let watchdog = Watchdog {
@@ -61,11 +62,9 @@ struct Watchdog {
 
 impl Watchdog {
     async fn run(mut self) {
-        let mut dependents_checked_at = Instant::now();
         loop {
-            let (lease, now) = (*self.shortest_lease.borrow_and_update(), Instant::now());
-            let period = WATCHDOG_INTERVAL.min(lease / 4);
-            let next_pass = now + period;
+            let period = WATCHDOG_INTERVAL.min(*self.shortest_lease.borrow_and_update() / 4);
+            let next_pass = Instant::now() + period;
             let Some(session) = self.session.upgrade() else {
                 return;
             };
@@ -73,31 +72,7 @@ impl Watchdog {
             session.flush_failures();
             let deadlines = session.renewals.deadlines().clone();
             deadlines.enforce();
-            // Dependent holds can be many, and only have to follow each renewal of their parent.
-            let includes_dependents =
-                next_pass - dependents_checked_at > lease / DEPENDENT_PASSES_PER_LEASE;
-            if includes_dependents {
-                dependents_checked_at = now;
-            }
-            let mut due = session.registry.filter(|ticket| {
-                (includes_dependents || !ticket.has_parent()) && {
-                    ticket.follow_parent();
-                    ticket.is_overdue() || ticket.needs_renewal(period)
-                }
-            });
-            // The guard of an overdue hold may live on, but must not block other clients.
-            for ticket in due.iter().filter(|ticket| ticket.is_overdue()) {
-                release(&session, ticket);
-            }
-            // Detect a dead server early: its replacement may grant our locks to other clients.
-            if session.registry.any(Ticket::is_in_use) {
-                session.backend.probe();
-            }
-            // Not awaited: an unresponsive shard must not delay the renewals on other shards.
-            due.retain(|ticket| ticket.needs_renewal(period) && ticket.begin_renewal());
-            if !due.is_empty() {
-                session.tasks.spawn(renew(session.clone(), due));
-            }
+            Pass::collect(&session, period).run(&session);
             drop(session);
             tokio::select! {
                 biased;
@@ -105,6 +80,73 @@ impl Watchdog {
                 () = deadlines.enforce_until(next_pass) => {}
             }
         }
+    }
+}
+
+/// What one pass of the watchdog has to do.
+///
+/// While the client holds anything, each pass also probes the server, because the replacement of a
+/// dead one may grant the same locks to others. A short volume lease is renewed in every other pass,
+/// which serves as the probe of an idle cache.
+#[derive(Default)]
+struct Pass {
+    overdue: Vec<Arc<Ticket>>,
+    renewals: Vec<Arc<Ticket>>,
+    must_probe: bool,
+}
+
+impl Pass {
+    fn collect(session: &Session, period: Duration) -> Self {
+        let (mut pass, mut has_short_volume) = (Self::default(), false);
+        session.registry.visit_active(session.backend.clock()() + period, |ticket| {
+            if ticket.is_overdue() {
+                return pass.overdue.push(ticket.clone());
+            }
+            let is_short_volume =
+                ticket.is_volume() && ticket.request.lease / 3 <= 2 * WATCHDOG_INTERVAL;
+            if ticket.is_in_use() {
+                has_short_volume |= is_short_volume;
+                pass.must_probe |= !is_short_volume;
+            }
+            // Other holds are renewed in the last pass before they are due, and this in the next.
+            let lead = if is_short_volume {
+                Duration::ZERO
+            } else {
+                period
+            };
+            if ticket.needs_renewal(lead) {
+                match ticket.begin_renewal() {
+                    true => pass.renewals.push(ticket.clone()),
+                    false => pass.must_probe = true,
+                }
+            }
+        });
+        pass.must_probe |= !has_short_volume && session.registry.has_idle();
+        pass
+    }
+
+    fn run(self, session: &Arc<Session>) {
+        // The guard of an overdue hold may live on, but must not block other clients.
+        for ticket in &self.overdue {
+            release(session, ticket);
+        }
+        if self.must_probe {
+            session.backend.probe();
+        }
+        if self.renewals.is_empty() {
+            return;
+        }
+        // Not awaited: an unresponsive shard must not delay the renewals on other shards.
+        let owner = session.clone();
+        session.tasks.spawn(async move {
+            let mut renewals = pin!(renew(owner.clone(), self.renewals));
+            if timeout(PROBE_DELAY, &mut renewals).await.is_err() {
+                if !self.must_probe {
+                    owner.backend.probe();
+                }
+                renewals.await;
+            }
+        });
     }
 }
 

@@ -123,19 +123,20 @@ impl Frames {
 
     /// Returns whether a call on this path, other than a load, holds a lock that callees re-enter.
     pub fn has_reentrant_caller(&self) -> bool {
-        let callers = self.running().filter(|frame| frame.load().is_none());
-        callers.flat_map(|frame| &frame.views).any(|view| !view.kind.is_semaphore())
+        self.locks().any(|view| !view.kind.is_semaphore())
     }
 
-    /// Returns the name of a lock that a call on this path, other than a load, holds while something
-    /// else waits for it.
-    pub fn awaited_lock(&self) -> Option<&str> {
+    /// Returns the locks that the calls on this path hold, other than those of loads.
+    pub fn locks(&self) -> impl Iterator<Item = &GuardView> {
         let callers = self.running().filter(|frame| frame.load().is_none());
-        let is_awaited = |view: &&GuardView| {
+        callers.flat_map(|frame| &frame.views)
+    }
+
+    /// Returns those of the [`locks`](Self::locks) that something else waits for.
+    pub fn awaited_locks(&self) -> impl Iterator<Item = &GuardView> {
+        self.locks().filter(|view| {
             view.is_held() && view.holder().is_some_and(|(holder, _)| holder.is_awaited())
-        };
-        let mut views = callers.flat_map(|frame| &frame.views);
-        views.find(is_awaited).map(GuardView::name)
+        })
     }
 
     /// Returns the cache loads on this path.

@@ -103,6 +103,17 @@ impl GuardView {
         is_held && self.deadline.is_none_or(|deadline| self.now() < deadline)
     }
 
+    /// Returns whether only the end of its volume lease keeps the guard from being held.
+    pub fn has_lapsed(&self) -> bool {
+        let is_valid = |(holder, guard): (&Arc<Holder>, _)| holder.inspect(|it| it.contains(guard));
+        self.holder().is_none_or(is_valid) && self.ticket().has_lapsed()
+    }
+
+    /// Returns whether this is the guard of a load, and was taken away for a writer.
+    pub fn is_evicted(&self) -> bool {
+        !self.is_held() && self.holder().is_some_and(|(holder, _)| holder.has_evicted_loads())
+    }
+
     pub fn loss_reason(&self) -> Option<LossReason> {
         let is_overdue = self.until_deadline().is_zero();
         self.ticket().loss_reason().or(is_overdue.then_some(LossReason::MaxHold))

@@ -1,10 +1,15 @@
 //! Every ticket that the backend may know.
+//!
+//! A cache can have millions of holds that need nothing for minutes. Those are *idle*, and the
+//! watchdog does not visit them until their renewal is due.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
+
+use tokio::time::Instant;
 
 use super::ticket::Ticket;
 use crate::clock::Clock;
@@ -15,11 +20,36 @@ pub struct Registry {
     clock: Clock,
     alphabet: TicketAlphabet,
     client_id: String,
-    /// Ordered by sequence number, to keep simulations deterministic.
-    tickets: Mutex<BTreeMap<u64, Arc<Ticket>>>,
+    tickets: Mutex<Tickets>,
     last_sequence: AtomicU64,
     /// Saves an allocation for each ticket.
     id_buffer: Mutex<String>,
+}
+
+/// Ordered by sequence number, to keep simulations deterministic.
+#[derive(Default)]
+struct Tickets {
+    active: BTreeMap<u64, Arc<Ticket>>,
+    idle: BTreeMap<u64, Idle>,
+    /// The same tickets as `idle`, by the time at which they become active again.
+    schedule: BTreeSet<(Instant, u64)>,
+}
+
+struct Idle {
+    ticket: Arc<Ticket>,
+    until: Instant,
+}
+
+impl Tickets {
+    fn iter(&self) -> impl Iterator<Item = &Arc<Ticket>> {
+        self.active.values().chain(self.idle.values().map(|idle| &idle.ticket))
+    }
+
+    fn remove_idle(&mut self, sequence: u64) -> Option<Arc<Ticket>> {
+        let Idle { ticket, until } = self.idle.remove(&sequence)?;
+        self.schedule.remove(&(until, sequence));
+        Some(ticket)
+    }
 }
 
 impl Registry {
@@ -46,18 +76,49 @@ impl Registry {
         let sequence = self.last_sequence.fetch_add(1, Relaxed) + 1;
         let request = request_for(self.ticket_id(tags, sequence));
         let ticket = Arc::new(Ticket::new(request, sequence, self.clock));
-        self.tickets.lock_unpoisoned().insert(sequence, ticket.clone());
+        self.tickets.lock_unpoisoned().active.insert(sequence, ticket.clone());
         ticket
     }
 
     /// Returns whether the ticket was registered.
     pub(in crate::engine) fn unregister(&self, ticket: &Ticket) -> bool {
-        self.tickets.lock_unpoisoned().remove(&ticket.sequence).is_some()
+        let mut tickets = self.tickets.lock_unpoisoned();
+        tickets.active.remove(&ticket.sequence).is_some()
+            || tickets.remove_idle(ticket.sequence).is_some()
+    }
+
+    /// Visits the tickets that may need the watchdog before `horizon`.
+    pub(in crate::engine) fn visit_active(
+        &self,
+        horizon: Instant,
+        mut visit: impl FnMut(&Arc<Ticket>),
+    ) {
+        let tickets = &mut *self.tickets.lock_unpoisoned();
+        while let Some(&(until, sequence)) = tickets.schedule.first()
+            && until <= horizon
+            && let Some(ticket) = tickets.remove_idle(sequence)
+        {
+            tickets.active.insert(sequence, ticket);
+        }
+        tickets.active.retain(|&sequence, ticket| {
+            let Some(until) = ticket.idle_until().filter(|until| *until > horizon) else {
+                visit(ticket);
+                return true;
+            };
+            let ticket = ticket.clone();
+            tickets.idle.insert(sequence, Idle { ticket, until });
+            tickets.schedule.insert((until, sequence));
+            false
+        });
+    }
+
+    pub(in crate::engine) fn has_idle(&self) -> bool {
+        !self.tickets.lock_unpoisoned().idle.is_empty()
     }
 
     pub(super) fn take_all(&self) -> Vec<Arc<Ticket>> {
         let tickets = mem::take(&mut *self.tickets.lock_unpoisoned());
-        tickets.into_values().collect()
+        tickets.iter().cloned().collect()
     }
 
     /// Runs `action` while no ticket can be registered or removed.
@@ -68,8 +129,10 @@ impl Registry {
 
     pub(super) fn get(&self, id: &str) -> Option<Arc<Ticket>> {
         let sequence = ticket_number(id)?;
-        let ticket = self.tickets.lock_unpoisoned().get(&sequence).cloned();
-        ticket.filter(|ticket| *ticket.request.ticket == *id)
+        let tickets = self.tickets.lock_unpoisoned();
+        let idle = || tickets.idle.get(&sequence).map(|idle| &idle.ticket);
+        let ticket = tickets.active.get(&sequence).or_else(idle);
+        ticket.filter(|ticket| *ticket.request.ticket == *id).cloned()
     }
 
     pub(in crate::engine) fn filter(
@@ -77,15 +140,15 @@ impl Registry {
         predicate: impl Fn(&Ticket) -> bool,
     ) -> Vec<Arc<Ticket>> {
         let tickets = self.tickets.lock_unpoisoned();
-        tickets.values().filter(|ticket| predicate(ticket)).cloned().collect()
+        tickets.iter().filter(|ticket| predicate(ticket)).cloned().collect()
     }
 
     pub(in crate::engine) fn any(&self, predicate: impl Fn(&Ticket) -> bool) -> bool {
-        self.tickets.lock_unpoisoned().values().any(|ticket| predicate(ticket))
+        self.tickets.lock_unpoisoned().iter().any(|ticket| predicate(ticket))
     }
 
     pub(super) fn for_each(&self, action: impl Fn(&Ticket)) {
-        self.tickets.lock_unpoisoned().values().for_each(|ticket| action(ticket));
+        self.tickets.lock_unpoisoned().iter().for_each(|ticket| action(ticket));
     }
 
     /// Makes the holds on `lock` lost, after `remove` has removed each from the backend. Returns

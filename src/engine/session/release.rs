@@ -17,7 +17,7 @@ use super::Session;
 use super::link::Location;
 use super::retry::RETRY_DELAY;
 use super::shutdown::exit;
-use super::ticket::{Loss, Ticket};
+use super::ticket::Ticket;
 use crate::error::{LossReason, Lost};
 use crate::protocol::{BackendError, MAX_LEASE, Operation, PendingReply, Reply, Result};
 use crate::runtime::{enter_durable_timers, is_thread_exiting};
@@ -86,10 +86,6 @@ pub fn release(session: &Arc<Session>, ticket: &Arc<Ticket>) -> PendingRelease {
     // Counted first, so that a concurrent runtime shutdown either sees this release or is seen.
     ticket.on_release_sent();
     let was_held = ticket.end();
-    // Once the backend has released a parent, other clients may revoke its dependents.
-    if ticket.policy().has_dependents {
-        session.registry.for_each(Ticket::follow_parent);
-    }
     // Read first, because a runtime shutdown is recorded before it closes the client.
     let is_closed = session.shutdown.is_closed();
     if session.shutdown.is_runtime_gone() {
@@ -124,7 +120,7 @@ pub fn release(session: &Arc<Session>, ticket: &Arc<Ticket>) -> PendingRelease {
     PendingRelease(outcome.map_or(Progress::Running(attempts), Progress::Done))
 }
 
-/// Releases a hold in the background, if it has a waiter and its policy says so.
+/// Releases a hold in the background, if it is a cache's and has a waiter.
 pub fn yield_to_waiter(session: &Arc<Session>, ticket: &Arc<Ticket>) {
     if ticket.must_yield() {
         release(session, ticket);
@@ -188,14 +184,14 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
     let mut reply = Err(error);
     let lifetime = if ticket.may_be_kept() {
         MAX_LEASE
-    } else if ticket.has_parent() {
+    } else if ticket.volume().is_some() {
         DEPENDENT_RETRY_TIME
     } else {
         ticket.request.lease
     };
     let was_used = ticket.was_used();
     let patience = lifetime.min(session.config.unavailable_after);
-    let (mut delay, mut has_warned) = (RETRY_DELAY, ticket.policy().loss == Loss::Routine);
+    let (mut delay, mut has_warned) = (RETRY_DELAY, ticket.is_for_cache());
     let releases = &session.releases;
     let mut succeeded = pin!(releases.retry_succeeded.notified());
     let mut probe = None;
@@ -213,7 +209,7 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
         if delay > RETRY_DELAY {
             let _ = timeout(delay - RETRY_DELAY, &mut succeeded).await;
         }
-        let max_delay = if is_refused || ticket.has_parent() {
+        let max_delay = if is_refused || ticket.volume().is_some() {
             probe = None;
             MAX_REFUSED_RETRY_DELAY
         } else {
@@ -232,7 +228,7 @@ async fn retry(session: Arc<Session>, ticket: Arc<Ticket>, error: BackendError) 
     if reply.is_ok() {
         releases.retry_succeeded.notify_waiters();
     }
-    if ticket.has_parent() && matches!(reply, Err(BackendError::Transient(_))) {
+    if ticket.volume().is_some() && matches!(reply, Err(BackendError::Transient(_))) {
         let (weak, turns) = (
             Arc::downgrade(&session),
             session.releases.slow_retries.clone(),

@@ -102,7 +102,7 @@ async fn renew_batch(backend: &dyn Backend, session: &Arc<Session>, tickets: &[A
         match reply {
             Ok(reply) => apply_renewal(session, ticket, reply, sent_at),
             // The next pass retries, until the lease expires.
-            Err(error) if ticket.is_held() && !ticket.has_parent() => {
+            Err(error) if ticket.is_held() && ticket.volume().is_none() => {
                 session.failures.renewal_failed(&ticket.request.lock, &error)
             }
             Err(_) => {}
@@ -119,12 +119,7 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
             ticket.on_renewed(grant, sent_at);
             yield_to_waiter(session, ticket);
         }
-        _ => {
-            ticket.on_not_held(sent_at);
-            if ticket.policy().has_dependents {
-                session.registry.for_each(Ticket::follow_parent);
-            }
-        }
+        _ => ticket.on_not_held(sent_at),
     }
 }
 

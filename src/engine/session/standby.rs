@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use super::Session;
 use super::renewal::renew_through;
-use super::ticket::Renewal;
 use crate::protocol::Backend;
 use crate::runtime;
 use crate::sync::MutexExt;
@@ -85,9 +84,8 @@ async fn stand_by(session: Arc<Session>) {
         session.renewals.deadlines().enforce();
         // This includes the holds that the watchdog is renewing: it may be stuck in the blocked runtime.
         let due = session.registry.filter(|ticket| {
-            ticket.policy().renewal != Renewal::WatchdogOnly
-                && !ticket.is_overdue()
-                && ticket.needs_renewal(Duration::ZERO)
+            // A blocked runtime cannot release cached values, so writers must be able to revoke them.
+            !ticket.is_volume() && !ticket.is_overdue() && ticket.needs_renewal(Duration::ZERO)
         });
         if due.is_empty() {
             continue;

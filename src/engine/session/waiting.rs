@@ -1,9 +1,8 @@
 //! What a client's waiters share across all names.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 
-use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::Instant;
@@ -12,29 +11,52 @@ use super::Session;
 use super::ticket::Ticket;
 use crate::protocol::Reply;
 
-/// Helps acquires with the holds that other clients keep in the background.
+/// Helps acquires with the holds of caches. The cache layer implements it.
 pub trait AcquireObserver: Send + Sync {
     /// Learns that an acquire was queued or found the lock busy, and may clear the way for it.
-    fn on_not_granted(&self, session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply);
-
-    /// Returns the holds on `lock` that a writer should wait for outside the queue.
-    fn find_obstacle<'a>(
+    /// `aside` is that of a writer which can step aside.
+    fn on_not_granted(
         &self,
-        session: &'a Session,
-        lock: &'a str,
-    ) -> BoxFuture<'a, Option<Obstacle>>;
+        session: &Arc<Session>,
+        ticket: &Arc<Ticket>,
+        reply: Reply,
+        aside: Option<&Arc<Aside>>,
+    );
 
     fn on_write_granted(&self, session: &Session, lock: &Arc<str>);
 
     fn on_primary_changed(&self, session: &Arc<Session>);
 }
 
-/// Holds that should have been released by now, and may belong to a client that has crashed.
-pub struct Obstacle {
-    /// At least one.
-    pub tickets: Vec<String>,
-    /// When they can be removed, unless their clients have renewed them.
-    pub until: Instant,
+/// Tells a writer to leave the queue, and to return. It outlasts the writer's tickets, and is dropped
+/// when the wait ends.
+#[derive(Default)]
+pub struct Aside {
+    is_aside: AtomicBool,
+    changed: Notify,
+}
+
+impl Aside {
+    pub fn get(&self) -> bool {
+        self.is_aside.load(SeqCst)
+    }
+
+    pub fn set(&self, is_aside: bool) {
+        if self.is_aside.swap(is_aside, SeqCst) != is_aside {
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Completes when [`get`](Self::get) returns `is_aside`.
+    pub async fn becomes(&self, is_aside: bool) {
+        loop {
+            let changed = self.changed.notified();
+            if self.get() == is_aside {
+                return;
+            }
+            changed.await;
+        }
+    }
 }
 
 pub struct Waiting {

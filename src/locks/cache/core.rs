@@ -1,5 +1,6 @@
 //! The state that the clones of a cache share, and the ways in which entries come and go.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -7,14 +8,15 @@ use futures_util::future::AbortHandle;
 
 use super::eviction::Displaced;
 use super::flight::{FlightLeader, Flights, Loaded};
-use super::job::Protection;
 use super::metrics::{Metrics, Removal};
+use super::read_lock::Protection;
 use super::store::{Entry, Store};
-use crate::engine::{EndedEntries, Generations, LockEntry, LockTable, Session, Standing};
+use crate::engine::{
+    EndedEntries, Generations, LockEntry, LockTable, Session, Standing, Volumes, cache_timing,
+};
 use crate::locks::lock::Lock;
 use crate::owner::Owner;
 use crate::protocol::Feature;
-use crate::protocol::timing::CACHE_LEASE;
 
 /// The settings of one handle.
 #[derive(Clone, Copy, Default)]
@@ -31,13 +33,16 @@ pub struct Core<T> {
     pub ended: Arc<EndedEntries>,
     sweeper: OnceLock<Sweeper>,
     pub metrics: Metrics,
+    /// The backend has refused the latest read lock, which was logged.
+    pub is_refused: AtomicBool,
     /// After `store`, so that the entries are released before their volume leases.
+    pub volumes: Arc<Volumes>,
     pub locks: Locks,
 }
 
 /// Maps keys to locks.
 pub enum Locks {
-    /// The only key is the empty string. One hold gains nothing from a volume lease.
+    /// The only key is the empty string.
     Single(Arc<LockEntry>),
     Keyed {
         table: Arc<LockTable>,
@@ -57,16 +62,33 @@ impl Options {
         }
     }
 
-    /// Returns the lease of the cache's own holds. The default is short, since losing one only costs
-    /// a request or a load, but it grows with a client's lease that allows for long pauses.
+    /// Returns the lease that the application has chosen, for this cache or else for its client.
+    pub fn chosen_lease(&self, session: &Session) -> Duration {
+        self.lease.unwrap_or(session.config.lease)
+    }
+
+    /// Returns for how long the cache's holds outlast a crash. The default is short, since losing one
+    /// only costs a request or a load.
     pub fn hold_lease(&self, session: &Session) -> Duration {
-        let lease = session.config.lease;
-        self.lease.unwrap_or(
-            match session.capabilities().supports(Feature::PerLockLeases) {
-                true => lease.min(CACHE_LEASE).max(lease / 5),
-                false => lease,
-            },
-        )
+        match self.lease {
+            None if session.capabilities().supports(Feature::PerLockLeases) => {
+                cache_timing::default_lease(session.config.lease)
+            }
+            _ => self.chosen_lease(session),
+        }
+    }
+
+    /// Returns for how long a load may block a writer.
+    pub fn load_limit(&self, session: &Session) -> Duration {
+        match self.read_through_after {
+            Some(_) => cache_timing::read_through_load_limit(self.hold_lease(session)),
+            None => cache_timing::load_limit(self.chosen_lease(session)),
+        }
+    }
+
+    /// Returns for how long a call waits for other callers and clients.
+    pub fn timeout(&self, session: &Session) -> Duration {
+        cache_timing::lookup_timeout(self.chosen_lease(session))
     }
 
     /// Returns how much longer `entry` is young enough.
@@ -77,10 +99,13 @@ impl Options {
     }
 
     pub fn status<T>(&self, entry: &Entry<T>) -> Standing {
-        if self.time_left(entry).is_zero() {
-            return Standing::Invalid;
+        let now = entry.read.ticket.now();
+        match entry.read.ticket.standing_at(now) {
+            Standing::Invalid => Standing::Invalid,
+            _ if self.max_age.is_some_and(|age| now - entry.loaded_at >= age) => Standing::Invalid,
+            _ if !entry.generation.is_current_at(now) => Standing::Lapsed,
+            standing => standing,
         }
-        entry.read.ticket.standing()
     }
 }
 
@@ -100,14 +125,18 @@ impl Locks {
     }
 
     /// Returns where the key starts in the name of its lock.
-    fn key_start(&self) -> usize {
+    pub fn key_start(&self) -> usize {
         self.name().len() + usize::from(matches!(self, Self::Keyed { .. }))
     }
 
     pub fn session(&self) -> &Arc<Session> {
+        &self.table().session
+    }
+
+    fn table(&self) -> &LockTable {
         match self {
-            Self::Single(entry) => entry.session(),
-            Self::Keyed { table, .. } => &table.session,
+            Self::Single(entry) => entry.table(),
+            Self::Keyed { table, .. } => table,
         }
     }
 }
@@ -125,12 +154,14 @@ impl<T> Core<T> {
             ended,
             sweeper: OnceLock::new(),
             metrics: Metrics::new(label),
+            is_refused: AtomicBool::new(false),
+            volumes: locks.table().volumes(),
             locks,
         })
     }
 
-    /// Caches a value, unless it has no read lock, a writer is already waiting, or it was invalidated
-    /// or cleared during its load. Returns whether the followers can use it.
+    /// Caches a value, unless it is absent, it has no read lock, a writer is already waiting, or it was
+    /// invalidated or cleared during its load. Returns whether the followers can use it.
     pub fn insert(
         &self,
         leader: &FlightLeader<T>,
@@ -141,14 +172,14 @@ impl<T> Core<T> {
         self.sweep();
         let (mut ticket, mut displaced) = (None, Displaced::new());
         let is_shared = leader.close_with_value(|| {
-            if let Some(Protection { guard, generation }) = protection.take()
+            if let Some(value) = &loaded.value
+                && let Some(Protection { guard, generation }) = protection.take()
                 && let Some(generation) = generation.filter(|it| it.is_current())
                 && let Some(read) = guard.into_cached_read()
             {
-                generation.limit(&read);
                 ticket = Some(read.ticket.clone());
                 let entry = Entry::new(
-                    loaded.value.clone(),
+                    value.clone(),
                     read,
                     generation,
                     self.locks.key_start(),

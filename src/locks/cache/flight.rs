@@ -12,31 +12,34 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Waker;
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::engine::cache_timing::UNPOLLED_TIME;
 use crate::engine::{Generation, GuardView, Load};
 use crate::error::LockError;
 use crate::sync::MutexExt;
-
-/// A leader that is not polled for this long after a wakeup has been set aside by its task.
-const STALL_TIME: Duration = Duration::from_millis(500);
 
 /// A load's error. Callers of one key can have different error types.
 pub type SharedError = Arc<dyn Any + Send + Sync>;
 
 pub enum Outcome<T> {
-    Value(Loaded<T>),
-    LoadFailed(SharedError),
+    Loaded(Loaded<T>),
+    LoadFailed {
+        /// `None` if the error's type cannot be shared.
+        error: Option<SharedError>,
+        /// Any of its keys may have caused the error.
+        load: Arc<Load>,
+    },
     LockFailed(LockError),
     /// There is nothing to share, so the followers start over.
     Abandoned,
 }
 
 pub struct Loaded<T> {
-    pub value: Arc<T>,
+    /// `None` if the load has left the key out.
+    pub value: Option<Arc<T>>,
     /// When the load started, by the clock that leases are measured with.
     pub at: Instant,
     /// The read lock was held until the load finished.
@@ -72,6 +75,8 @@ pub struct Started {
     pub generation: Option<Generation>,
     /// By the clock that leases are measured with.
     pub at: Instant,
+    /// The load is cancelled if it loses its read lock.
+    pub needs_lock: bool,
 }
 
 enum Polling {
@@ -98,17 +103,21 @@ impl<T> Flights<T> {
         Arc::new(Self(Mutex::default()))
     }
 
-    /// Follows the flight for `name`, unless there is none, or its load is not `acceptable`.
+    /// Follows the flight for `name`, unless there is none, or its leader is not `acceptable`.
     pub fn join(
         self: &Arc<Self>,
         name: &Arc<str>,
         read_through_at: Option<Instant>,
-        acceptable: impl Fn(&Started) -> bool,
+        acceptable: impl Fn(&LeaderState) -> bool,
     ) -> Participant<T> {
         let mut flights = self.0.lock_unpoisoned();
         let is_joinable = |flight: &&Arc<Flight<T>>| {
             let attempt = flight.attempt();
-            attempt.started.get().is_none_or(|it| it.is_protected() && acceptable(it))
+            attempt
+                .started
+                .get()
+                .is_none_or(|it| it.is_protected() || it.is_cancelled_for_writer())
+                && acceptable(&attempt)
         };
         if let Some(flight) = flights.get(name).filter(is_joinable) {
             return Participant::Follower(flight.clone());
@@ -162,6 +171,10 @@ impl<T> Flight<T> {
         self.attempt.lock_unpoisoned().clone()
     }
 
+    pub fn try_outcome(&self) -> Option<&Outcome<T>> {
+        self.outcome.get()
+    }
+
     pub async fn outcome(&self) -> &Outcome<T> {
         loop {
             let ended = self.ended.notified();
@@ -188,7 +201,7 @@ impl LeaderState {
         let mut polling = self.polling.lock_unpoisoned();
         match &*polling {
             Polling::Running => false,
-            Polling::Woken(at) => at.elapsed() >= STALL_TIME,
+            Polling::Woken(at) => at.elapsed() >= UNPOLLED_TIME,
             Polling::Suspended(waker) => {
                 let waker = waker.clone();
                 *polling = Polling::Woken(Instant::now());
@@ -210,6 +223,11 @@ impl Started {
         let is_trusted = |read: &GuardView| read.is_held() && !read.ticket().needs_revalidation();
         self.read.as_ref().is_some_and(is_trusted)
             && self.generation.as_ref().is_some_and(Generation::is_current)
+    }
+
+    /// Such a load delivers no value, and its followers wait until the writer has returned.
+    fn is_cancelled_for_writer(&self) -> bool {
+        self.needs_lock && self.read.as_ref().is_some_and(GuardView::is_evicted)
     }
 }
 
@@ -276,7 +294,7 @@ impl<T> FlightLeader<T> {
 
     /// Ends the flight. A leader that was replaced can end it only with a value.
     pub fn finish(&self, outcome: Outcome<T>) {
-        if matches!(outcome, Outcome::Value(_)) || !self.is_replaced() {
+        if matches!(outcome, Outcome::Loaded(_)) || !self.is_replaced() {
             self.close_if(|| Some(()));
             let _ = self.flight.outcome.set(outcome);
             self.flight.ended.notify_waiters();

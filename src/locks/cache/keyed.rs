@@ -9,7 +9,6 @@ use futures_util::future::try_join_all;
 
 use super::core::{Core, Locks, Options};
 use super::error::LoadError;
-use super::patience;
 use crate::engine::{EndedEntries, Generations, LockTable};
 use crate::error::LockError;
 use crate::locks::lock::Lock;
@@ -51,8 +50,8 @@ impl<T> Cache<T> {
     pub(crate) fn new(table: Arc<LockTable>, name: String, capacity: usize) -> Self {
         let (name, ended) = (Arc::<str>::from(name), Arc::<EndedEntries>::default());
         let locks = Locks::Keyed {
+            generations: Generations::new(name.clone(), ended.clone(), table.volumes()),
             table,
-            generations: Generations::new(name.clone(), ended.clone()),
             name,
         };
         Self {
@@ -319,7 +318,7 @@ impl<T> Cache<T> {
             let mut lock = Lock::new(Kind::Write, [table.entry(name)]).dedicated();
             // Nothing is cached while this is held, so it must not outlast a crash for long.
             lock.options.lease = Some(lease).filter(|lease| *lease != session.config.lease);
-            lock.timeout(patience::timeout(&self.options, session))
+            lock.timeout(self.options.timeout(session))
         };
         let clear = async |lock: Lock| {
             // The caches were cleared before the grant, so losing the lock does no harm.

@@ -1,44 +1,44 @@
 //! Runs a load as a callee of its read locks and of its caller's locks.
 
 use std::future::{pending, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
-use smallvec::SmallVec;
-use tokio::time::timeout;
+use futures_util::future::{join, join_all};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::engine::{Call, Frames, GuardView, Load, Role};
+use super::core::{Core, Options};
+use super::job::PerKey;
+use super::read_lock::{Protection, ReadLock};
+use crate::engine::cache_timing::{LOAD_CHECK_INTERVAL, SLOW_LOAD};
+use crate::engine::{Call, Frames, GuardView, Load, Role, answer_writers};
 use crate::error::LockError;
 use crate::runtime::with_timers;
 
-/// A guard that is evicted while others keep the ticket wakes no task, so the load also checks.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// What happens to a load whose read lock is lost.
-#[derive(Clone, Copy, PartialEq)]
-pub enum OnLoss {
-    Fail,
-    Continue,
-}
-
-/// It must be dropped before the guards that it observes.
+/// The fields are dropped in this order, so that no callee mistakes the end of a guard for a loss.
 pub struct LoadScope {
     call: Call,
+    /// `None` for a key that is read through, without a lock.
+    protections: PerKey<Option<Protection>>,
+    caller: Frames,
     pub load: Arc<Load>,
-    /// Empty if the load reads through, without a lock.
-    reads: SmallVec<[GuardView; 1]>,
+    options: Options,
+    started_at: Instant,
 }
 
 impl LoadScope {
-    /// Extends the current call path, which the load keeps if it moves to another task. `reads` are
-    /// sorted by name.
-    pub fn new(load: Arc<Load>, reads: SmallVec<[GuardView; 1]>) -> Self {
+    /// Extends the current call path, which the load keeps if it moves to another task. `protections`
+    /// are sorted by name.
+    pub fn new(load: Arc<Load>, protections: PerKey<Option<Protection>>, options: Options) -> Self {
+        let caller = Frames::current();
         Self {
-            call: Frames::current().call_as(reads.iter().cloned(), Role::Load(load.clone())),
+            call: call(&caller, &load, &protections),
+            protections,
+            caller,
             load,
-            reads,
+            options,
+            started_at: Instant::now(),
         }
     }
 
@@ -46,43 +46,128 @@ impl LoadScope {
         self.call.enter(work)
     }
 
-    /// Runs `load`, and cancels it if a read lock is lost, unless it may continue.
-    pub async fn run<F: Future>(&self, load: F, on_loss: OnLoss) -> Result<F::Output, LockError> {
+    /// Returns whether the load is cancelled if it loses a read lock.
+    pub fn needs_locks(&self) -> bool {
+        self.options.read_through_after.is_none()
+    }
+
+    pub fn protections(&self) -> &[Option<Protection>] {
+        &self.protections
+    }
+
+    pub fn into_protections(self) -> PerKey<Option<Protection>> {
+        self.protections
+    }
+
+    /// Runs `load` to its end, unless it needs a read lock that is lost.
+    pub async fn run<T, V, E>(
+        &mut self,
+        core: &Core<T>,
+        load: impl Future<Output = Result<V, E>>,
+    ) -> Result<Result<V, E>, LockError> {
         let mut load = pin!(load);
-        let reads = match on_loss {
-            OnLoss::Fail => &self.reads[..],
-            OnLoss::Continue => &[],
-        };
-        let mut lost = pin!(async {
-            let Some(first) = reads.first() else {
-                return pending().await;
-            };
-            // Each check wakes the task, which then looks at the other locks too.
-            let lost = async { while timeout(CHECK_INTERVAL, first.lost()).await.is_err() {} };
-            with_timers(pin!(lost)).await;
-        });
-        let are_held = || reads.iter().all(GuardView::is_held);
+        loop {
+            let output = self.run_while_held(core, load.as_mut()).await;
+            if !matches!(output, Some(Err(_))) && self.lost_read().is_some() {
+                with_timers(Box::pin(self.restore(core)).as_mut()).await?;
+            }
+            if let Some(output) = output {
+                return Ok(output);
+            }
+        }
+    }
+
+    /// Returns `None` as soon as a read lock is no longer held.
+    async fn run_while_held<T, F: Future>(
+        &self,
+        core: &Core<T>,
+        mut load: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        let mut watch = pin!(async { with_timers(Box::pin(self.watch(core)).as_mut()).await });
         poll_fn(|cx| {
             // A load must not take another step once a writer may have started.
-            if are_held() {
-                match self.enter(|| load.as_mut().poll(cx)) {
-                    Poll::Ready(output) => return Poll::Ready(Ok(output)),
-                    Poll::Pending if lost.as_mut().poll(cx).is_pending() => return Poll::Pending,
-                    Poll::Pending => {}
-                }
+            if self.lost_read().is_some() {
+                return Poll::Ready(None);
             }
-            Poll::Ready(Err(self.loss().unwrap_or(LockError::Lost)))
+            match self.enter(|| load.as_mut().poll(cx)) {
+                Poll::Ready(output) => Poll::Ready(Some(output)),
+                Poll::Pending => watch.as_mut().poll(cx).map(|()| None),
+            }
         })
         .await
     }
 
-    /// Returns the load's error, if one of its read locks has ended.
-    pub fn loss(&self) -> Option<LockError> {
-        let lost = self.reads.iter().find(|read| !read.is_held())?;
-        if !lost.holder().is_some_and(|(holder, _)| holder.has_evicted_loads()) {
-            return Some(LockError::Lost);
+    /// Answers the writers that wait for the load, and completes if it loses its first read lock.
+    ///
+    /// This is part of the load's own future, so a load that is not polled or blocks its thread falls
+    /// silent.
+    async fn watch<T>(&self, core: &Core<T>) {
+        let answers = async {
+            let tickets = Vec::from_iter(self.reads().map(GuardView::ticket));
+            let holds = tickets.iter().filter(|ticket| ticket.is_for_cache());
+            let answers = join_all(holds.map(|hold| answer_writers(core.locks.session(), hold)));
+            let end = self.started_at + SLOW_LOAD;
+            if Instant::now() < end {
+                let _ = timeout_at(end, answers).await;
+            }
+        };
+        let lost = async {
+            let Some(first) = self.reads().next().filter(|_| self.needs_locks()) else {
+                return pending().await;
+            };
+            // Each check wakes the task, which then looks at the other locks too. A guard that is
+            // evicted while others keep the ticket would not wake it.
+            while timeout(LOAD_CHECK_INTERVAL, first.lost()).await.is_err() {}
+        };
+        tokio::select! {
+            biased;
+            () = lost => {}
+            _ = join(answers, pending::<()>()) => {}
         }
-        let lock = self.load.awaited_lock().unwrap_or_else(|| lost.name().to_owned());
-        Some(LockError::TimedOut { lock })
     }
+
+    /// Replaces the holds whose volume lease has ended, as after a stall. Fails if a write may have
+    /// come in between, or a read lock has ended for another reason.
+    async fn restore<T>(&mut self, core: &Core<T>) -> Result<(), LockError> {
+        // Like any holder, a load outlasts an outage of up to a lease.
+        let deadline = Instant::now() + self.options.chosen_lease(core.locks.session());
+        while let Some(lost) = self.lost_read() {
+            if lost.is_evicted() {
+                let lock = self.load.awaited_lock().unwrap_or_else(|| lost.name().to_owned());
+                return Err(LockError::TimedOut { lock });
+            }
+            let options = &self.options;
+            let lapsed = self.protections.iter_mut().flatten().filter(|it| !it.guard.is_held());
+            let restorations = lapsed.map(|protection| async move {
+                let entry = &protection.guard.entries[0].clone();
+                let read_lock = ReadLock {
+                    core,
+                    options,
+                    entry,
+                };
+                *protection = read_lock.restore(protection, deadline).await?;
+                Some(())
+            });
+            if join_all(Vec::from_iter(restorations)).await.contains(&None) {
+                return Err(LockError::Lost);
+            }
+        }
+        tracing::trace!("a load continues under new read locks");
+        self.call = call(&self.caller, &self.load, &self.protections);
+        Ok(())
+    }
+
+    /// Returns a read lock that the load needs, and no longer has.
+    fn lost_read(&self) -> Option<&GuardView> {
+        self.reads().find(|read| self.needs_locks() && !read.is_held())
+    }
+
+    fn reads(&self) -> impl Iterator<Item = &GuardView> {
+        self.protections.iter().flatten().map(Protection::read)
+    }
+}
+
+fn call(caller: &Frames, load: &Arc<Load>, protections: &[Option<Protection>]) -> Call {
+    let reads = protections.iter().flatten().map(|protection| protection.read().clone());
+    caller.clone().call_as(reads, Role::Load(load.clone()))
 }

@@ -13,7 +13,7 @@ use tracing::Instrument;
 
 use super::core::{Core, Options};
 use super::error::LoadError;
-use super::flight::SharedError;
+use super::flight::{FlightLeader, SharedError};
 use super::job::{LoadJob, Values};
 use super::miss::{Miss, Next};
 use crate::engine::Frames;
@@ -35,8 +35,9 @@ impl<T> Core<T> {
         Box::pin(async {
             // `E` cannot be shared between callers, so after a failed load a follower runs its own.
             let own_error = |_| None::<Infallible>;
-            let key = match Miss::new(self, options, key).resolve(own_error).await? {
+            let key = match Miss::new(self, options, key).resolve_alone(own_error).await? {
                 Next::Value(value) => return Ok(value),
+                Next::Absent => unreachable!("only a lookup of several keys accepts an absence"),
                 Next::Failed(never) => match never {},
                 Next::Load(key) => key,
             };
@@ -63,8 +64,9 @@ impl<T> Core<T> {
         self.start_sweeper();
         Box::pin(async {
             let own_error = |error: SharedError| error.downcast().ok();
-            let key = match Miss::new(self, options, key).resolve(own_error).await? {
+            let key = match Miss::new(self, options, key).resolve_alone(own_error).await? {
                 Next::Value(value) => return Ok(value),
+                Next::Absent => unreachable!("only a lookup of several keys accepts an absence"),
                 Next::Failed(error) => return Err(LoadError::Load(error)),
                 Next::Load(key) => key,
             };
@@ -87,9 +89,9 @@ impl<T> Core<T> {
     {
         // A load in a task could outlive its caller's wait. If it can re-enter the caller's locks,
         // it would then run inside them, concurrently with the caller.
-        let is_inline = job.leaders().is_empty() || Frames::current().has_reentrant_caller();
+        let is_inline = job.leaders().next().is_none() || Frames::current().has_reentrant_caller();
         if !is_inline {
-            job.leaders().iter().for_each(|leader| leader.move_to_task());
+            job.leaders().for_each(FlightLeader::move_to_task);
         }
         let run = job.run(load.map_err(Arc::new), |error| {
             Some(error.clone() as SharedError)

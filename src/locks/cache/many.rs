@@ -1,10 +1,12 @@
 //! Looking up several keys with one load.
 //!
-//! The caller waits for one key at a time, like any lookup and while it holds no other. After each,
-//! it adds every other key that it can have without waiting. So it cannot deadlock with a writer of
-//! several keys, or with another caller. The keys that were busy get another round.
+//! The caller first loads the keys that it can have without waiting, and joins the flights of those
+//! that other callers are loading. It then waits for one of the remaining keys, like any lookup and
+//! while it holds no other, and again adds those that need no waiting. So it cannot deadlock with a
+//! writer of several keys, or with another caller.
 
 use std::collections::{HashMap, VecDeque};
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -14,10 +16,13 @@ use super::access::Access;
 use super::core::{Core, Options};
 use super::error::LoadError;
 use super::flight::{self, FlightLeader, Participant, SharedError};
-use super::job::{LoadJob, LoadKey, PerKey, Protection};
-use super::miss::{Miss, Next};
+use super::job::{LoadJob, LoadKey, PerKey};
+use super::miss::{Miss, Next, Waited};
+use super::patience::Patience;
+use super::read_lock::Protection;
 use crate::error::LockError;
 use crate::locks::validate::{self, MAX_NAMES};
+use crate::protocol::Feature;
 
 const MAX_CONCURRENT_ATTEMPTS: usize = 1024;
 
@@ -27,11 +32,13 @@ enum Role<T> {
     /// The caller may be writing the key, so its value is neither shared nor cached.
     Unshared,
     Follower,
+    /// The flight that it has followed has ended, with a value or an absence.
+    Served(Option<Arc<T>>),
 }
 
 /// The result of one attempt on a further key.
 enum Attempt<T> {
-    Value(Arc<T>),
+    Found(Option<Arc<T>>),
     Load(Option<Protection>),
     Busy,
 }
@@ -41,6 +48,7 @@ struct Lookup<'a, T> {
     found: HashMap<String, Arc<T>>,
     /// Sorted by key.
     missing: VecDeque<Miss<'a, T>>,
+    patience: Patience,
 }
 
 /// The keys of one load, sorted.
@@ -69,37 +77,45 @@ impl<T: Send + Sync + 'static> Core<T> {
         let mut lookup = Lookup {
             found: HashMap::with_capacity(keys.len()),
             missing: VecDeque::new(),
+            patience: Patience::new(options, self.locks.session()),
         };
         for key in &keys {
             match self.hit(options, key) {
                 Some(value) => drop(lookup.found.insert(key.clone(), value)),
-                None => lookup.missing.push_back(Miss::new(self, options, key)),
+                None => {
+                    let mut miss = Miss::new(self, options, key);
+                    miss.page = Some(&keys);
+                    lookup.missing.push_back(miss);
+                }
             }
         }
         lookup.missing.iter().try_for_each(Miss::validate)?;
 
-        while let Some(miss) = lookup.missing.pop_front() {
+        let mut first = None;
+        while !lookup.missing.is_empty() || first.is_some() {
             self.start_sweeper();
-            let first = match miss.resolve(|error: SharedError| error.downcast().ok()).await? {
-                Next::Value(value) => {
-                    lookup.found.insert(miss.key.to_owned(), value);
-                    None
-                }
-                Next::Failed(error) => return Err(LoadError::Load(error)),
-                Next::Load(load) => Some((miss, load)),
-            };
-            let Batch { keys, loads } = lookup.gather(first).await;
-            if keys.is_empty() {
-                continue;
+            let Batch { keys, loads } = lookup.gather(first.take()).await;
+            if !keys.is_empty() {
+                let (job, order) = (LoadJob::new(self.clone(), options, loads), keys.clone());
+                let values = job.start(|| load(keys.clone())).map_ok(move |found| {
+                    let mut found: HashMap<_, _> = found.into_iter().collect();
+                    order.iter().map(|key| found.remove(key).map(Arc::new)).collect()
+                });
+                let values = self.run_shared(job, values).await?;
+                let loaded = keys.into_iter().zip(values);
+                lookup.found.extend(loaded.filter_map(|(key, value)| Some((key, value?))));
+                lookup.patience.on_load();
             }
-            let (job, order) = (LoadJob::new(self.clone(), options, loads), keys.clone());
-            let values = job.start(|| load(keys.clone())).map_ok(move |found| {
-                let mut found: HashMap<_, _> = found.into_iter().collect();
-                order.iter().map(|key| found.remove(key).map(Arc::new)).collect()
-            });
-            let values = self.run_shared(job, values).await?;
-            let loaded = keys.into_iter().zip(values);
-            lookup.found.extend(loaded.filter_map(|(key, value)| Some((key, value?))));
+            let Some(mut miss) = lookup.missing.pop_front() else {
+                break;
+            };
+            let own_error = |error: SharedError| error.downcast().ok();
+            match miss.resolve(&mut lookup.patience, own_error).await? {
+                Next::Value(value) => drop(lookup.found.insert(miss.key.to_owned(), value)),
+                Next::Absent => {}
+                Next::Failed(error) => return Err(LoadError::Load(error)),
+                Next::Load(load) => first = Some((miss, load)),
+            }
         }
         Ok(lookup.found)
     }
@@ -108,12 +124,12 @@ impl<T: Send + Sync + 'static> Core<T> {
 impl<'a, T: Send + Sync> Lookup<'a, T> {
     /// Returns `first`, and the missing keys that need no waiting.
     async fn gather(&mut self, first: Option<(Miss<'a, T>, LoadKey<T>)>) -> Batch<T> {
-        let others = std::mem::take(&mut self.missing);
-        let roles: Vec<_> = others.iter().map(role).collect();
+        let (mut others, patience) = (std::mem::take(&mut self.missing), &self.patience);
+        let roles: Vec<_> = others.iter_mut().map(|miss| role(miss, patience)).collect();
         let attempts: Vec<_> = {
             let first = first.as_ref().map(|(_, load)| load);
-            let reads_through = first.is_some_and(LoadKey::reads_through);
-            let attempt = |(miss, role)| attempt(miss, role, reads_through).boxed();
+            let reads_through = first.is_some_and(|load| load.protection.is_none());
+            let attempt = |(miss, role)| attempt(miss, role, patience, reads_through).boxed();
             let attempts: Vec<_> = others.iter().zip(&roles).map(attempt).collect();
             let attempts = stream::iter(attempts).buffered(MAX_CONCURRENT_ATTEMPTS).collect();
             let leaders: Vec<_> = roles
@@ -132,10 +148,11 @@ impl<'a, T: Send + Sync> Lookup<'a, T> {
         }
         for ((miss, role), attempt) in others.into_iter().zip(roles).zip(attempts) {
             match attempt {
-                Attempt::Value(value) => drop(self.found.insert(miss.key.to_owned(), value)),
+                Attempt::Found(value) => {
+                    self.found.extend(value.map(|it| (miss.key.to_owned(), it)))
+                }
                 Attempt::Load(protection) => {
-                    let load =
-                        LoadKey::new(miss.entry.name.clone(), role.into_leader(), protection);
+                    let load = miss.load_key(role.into_leader(), protection);
                     self.add(&mut batch, miss, load);
                 }
                 Attempt::Busy => self.missing.push_back(miss),
@@ -159,50 +176,70 @@ impl<T> Role<T> {
     fn into_leader(self) -> Option<FlightLeader<T>> {
         match self {
             Self::Leader(leader) => Some(leader),
-            Self::Unshared | Self::Follower => None,
+            _ => None,
         }
     }
 
     fn as_leader(&self) -> Option<&FlightLeader<T>> {
         match self {
             Self::Leader(leader) => Some(leader),
-            Self::Unshared | Self::Follower => None,
+            _ => None,
         }
     }
 }
 
-fn role<T>(miss: &Miss<T>) -> Role<T> {
+fn role<T>(miss: &mut Miss<T>, patience: &Patience) -> Role<T> {
     if miss.read.may_reenter() {
         return Role::Unshared;
     }
-    match miss.join(&miss.patience()) {
+    // The key's own round reports that the backend has no caches.
+    if !miss.entry.supports(Feature::ContentionEvents) {
+        return Role::Follower;
+    }
+    if let Some(flight) = &miss.joined {
+        let Some(outcome) = flight.try_outcome() else {
+            return Role::Follower;
+        };
+        match miss.accept(outcome, |_| None::<Infallible>) {
+            Some(Next::Value(value)) => return Role::Served(Some(value)),
+            Some(Next::Absent) => return Role::Served(None),
+            _ => miss.joined = None,
+        }
+    }
+    match miss.join(patience) {
         Participant::Leader(leader) => Role::Leader(leader),
-        Participant::Follower(_) => Role::Follower,
+        Participant::Follower(flight) => {
+            miss.joined = Some(flight);
+            Role::Follower
+        }
     }
 }
 
 /// With `reads_through`, the call has already waited for as long as it may.
-async fn attempt<T>(miss: &Miss<'_, T>, role: &Role<T>, reads_through: bool) -> Attempt<T> {
-    // A re-entry needs no backend, and must not read past a sibling's write.
-    if reads_through && !miss.read.is_reentry() {
-        return Attempt::Load(None);
-    }
-    let attempt = async {
-        let access = match role {
-            Role::Leader(leader) => miss.try_access(leader).await,
-            Role::Unshared => {
-                let guard = miss.read.try_lock().await?;
-                guard.map(|guard| Access::Locked(Protection::new(guard, None)))
-            }
-            Role::Follower => None,
-        };
-        Ok(match access {
-            Some(Access::Revalidated(value)) => Attempt::Value(value),
-            Some(Access::Locked(protection)) => Attempt::Load(Some(protection)),
-            None => Attempt::Busy,
+async fn attempt<T>(
+    miss: &Miss<'_, T>,
+    role: &Role<T>,
+    patience: &Patience,
+    reads_through: bool,
+) -> Attempt<T> {
+    let leader = match role {
+        Role::Served(value) => return Attempt::Found(value.clone()),
+        // A re-entry needs no backend, and must not read past a sibling's write.
+        _ if reads_through && !miss.read.is_reentry() => return Attempt::Load(None),
+        Role::Follower => return Attempt::Busy,
+        Role::Leader(leader) => Some(leader),
+        Role::Unshared => None,
+    };
+    let access = async {
+        Ok(match leader {
+            Some(leader) => miss.try_access(leader).await,
+            None => miss.read_lock().try_lock().await.map(Access::Locked),
         })
     };
-    // After a failure, the key's own round waits for it, or reports the error.
-    let attempt = miss.within(&miss.patience(), attempt).await;
-    attempt.ok().flatten().unwrap_or(Attempt::Busy)
+    match miss.within(patience, access).await {
+        Ok(Waited::Locked(Some(Access::Revalidated(value)))) => Attempt::Found(Some(value)),
+        Ok(Waited::Locked(Some(Access::Locked(protection)))) => Attempt::Load(Some(protection)),
+        // After a failure, the key's own round waits for it, or reports the error.
+        _ => Attempt::Busy,
+    }
 }

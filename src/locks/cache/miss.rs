@@ -2,21 +2,24 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::Instant;
 
 use super::access::Access;
 use super::core::{Core, Options};
-use super::flight::{self, Flight, FlightLeader, Outcome, Participant, SharedError, Started};
+use super::cycle;
+use super::flight::{self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError};
 use super::follow::{FollowResult, Follower};
-use super::job::{LoadKey, Protection};
+use super::job::LoadKey;
 use super::patience::{GiveUp, Patience};
+use super::read_lock::{Protection, ReadLock};
 use crate::engine::{Frames, Load, LockEntry};
 use crate::error::LockError;
-use crate::locks::guard::Guard;
 use crate::locks::lock::Lock;
 use crate::protocol::{Feature, Kind};
 use crate::runtime::with_timers;
+use crate::telemetry;
 
 /// One key that a call has missed.
 pub struct Miss<'a, T> {
@@ -25,6 +28,10 @@ pub struct Miss<'a, T> {
     pub key: &'a str,
     pub entry: Arc<LockEntry>,
     pub read: Lock,
+    /// All keys of a `get_many_with`, sorted. `None` for a lookup that needs a value for its one key.
+    pub page: Option<&'a [String]>,
+    /// The flight that a `get_many_with` has joined while it deals with other keys.
+    pub joined: Option<Arc<Flight<T>>>,
     /// By the clock that leases are measured with.
     called_at: Instant,
 }
@@ -36,8 +43,23 @@ pub struct Miss<'a, T> {
 )]
 pub enum Next<T, E> {
     Value(Arc<T>),
+    Absent,
     Failed(E),
     Load(LoadKey<T>),
+}
+
+/// The result of one turn as a leader or a follower.
+#[allow(clippy::large_enum_variant, reason = "as for `Next`")]
+enum Turn<T, E> {
+    End(Next<T, E>),
+    StartOver,
+}
+
+/// The result of a wait for the read lock.
+pub enum Waited<A> {
+    Locked(A),
+    /// The caller loads without the lock.
+    ReadThrough,
 }
 
 impl<'a, T> Miss<'a, T> {
@@ -47,6 +69,8 @@ impl<'a, T> Miss<'a, T> {
         Self {
             read: options.apply(Lock::new(Kind::Read, [entry.clone()])),
             called_at: entry.session().backend.clock()(),
+            page: None,
+            joined: None,
             core,
             options,
             key,
@@ -54,53 +78,71 @@ impl<'a, T> Miss<'a, T> {
         }
     }
 
+    /// Like [`resolve`](Self::resolve), for the only key of a call.
+    pub async fn resolve_alone<E>(
+        &mut self,
+        own_error: impl Fn(SharedError) -> Option<E>,
+    ) -> Result<Next<T, E>, LockError> {
+        let mut patience = Patience::new(self.options, self.entry.session());
+        self.resolve(&mut patience, own_error).await
+    }
+
     /// Waits for another caller's result, or until this caller can load. `own_error` accepts the
     /// error of another caller's load.
     pub async fn resolve<E>(
-        &self,
+        &mut self,
+        patience: &mut Patience,
         own_error: impl Fn(SharedError) -> Option<E>,
     ) -> Result<Next<T, E>, LockError> {
         self.validate()?;
-        self.wait(own_error).await.map_err(|error| error.naming(&self.entry.name))
+        let next = self.wait(patience, own_error).await;
+        next.map_err(|error| error.naming(&self.entry.name))
     }
 
     async fn wait<E>(
-        &self,
+        &mut self,
+        patience: &mut Patience,
         own_error: impl Fn(SharedError) -> Option<E>,
     ) -> Result<Next<T, E>, LockError> {
-        let mut patience = self.patience();
         // A caller that holds the lock may be halfway through a write, and must not wait for
         // another caller's load, which in turn waits for the lock.
         if self.read.may_reenter() {
-            // A re-entry needs no backend, and must not read past a sibling's write.
-            if self.read.is_reentry() {
-                patience.forbid_read_through();
-            }
-            let guard = self.within(&patience, self.read.lock()).await?;
-            return Ok(Next::Load(self.unshared(guard)));
+            let protection = match self.within(patience, self.read_lock().lock()).await? {
+                Waited::Locked(protection) => Some(protection),
+                Waited::ReadThrough => None,
+            };
+            return Ok(Next::Load(self.load_key(None, protection)));
         }
-        let capabilities = self.entry.session().capabilities();
-        capabilities.require(Feature::ContentionEvents)?;
+        self.entry.session().capabilities().require(Feature::ContentionEvents)?;
         loop {
-            let next = match self.join(&patience) {
-                Participant::Leader(leader) => self.lead(leader, &patience).await?,
+            let joined = self.joined.take().map(Participant::Follower);
+            let turn = match joined.unwrap_or_else(|| self.join(patience)) {
+                Participant::Leader(leader) => self.lead(leader, patience).await?,
                 Participant::Follower(flight) => {
-                    Box::pin(self.follow(&flight, &mut patience, &own_error)).await?
+                    Box::pin(self.follow(&flight, patience, &own_error)).await?
                 }
             };
-            if let Some(next) = next {
-                return Ok(next);
+            match turn {
+                Turn::End(next) => return Ok(next),
+                Turn::StartOver => patience.start_over(),
             }
         }
-    }
-
-    pub fn patience(&self) -> Patience {
-        Patience::new(self.entry.name.clone(), self.options, self.entry.session())
     }
 
     pub fn join(&self, patience: &Patience) -> Participant<T> {
-        let acceptable = |load: &Started| self.is_young_enough(load.at);
+        let acceptable = |leader: &LeaderState| {
+            patience.may_follow()
+                && leader.started.get().is_none_or(|it| self.is_young_enough(it.at))
+        };
         self.core.flights.join(&self.entry.name, patience.read_through_at(), acceptable)
+    }
+
+    pub fn read_lock(&self) -> ReadLock<'_, T> {
+        ReadLock {
+            core: self.core,
+            options: self.options,
+            entry: &self.entry,
+        }
     }
 
     pub fn validate(&self) -> Result<(), LockError> {
@@ -122,62 +164,90 @@ impl<'a, T> Miss<'a, T> {
         self.read.validate()
     }
 
-    /// Returns `None` if the caller has to start over.
     async fn follow<E>(
         &self,
         flight: &Arc<Flight<T>>,
         patience: &mut Patience,
         own_error: impl Fn(SharedError) -> Option<E>,
-    ) -> Result<Option<Next<T, E>>, LockError> {
-        let may_read_through = patience.may_read_through();
+    ) -> Result<Turn<T, E>, LockError> {
         let follower = Follower {
-            flights: &self.core.flights,
+            miss: self,
             flight,
-            read: &self.read,
             patience,
         };
+        let load_alone = |protection| Turn::End(Next::Load(self.load_key(None, protection)));
         Ok(match follower.follow().await {
-            FollowResult::Finished(Outcome::Value(loaded)) => {
-                let is_usable =
-                    (loaded.was_locked || may_read_through) && self.is_young_enough(loaded.at);
-                is_usable.then(|| Next::Value(loaded.value.clone()))
-            }
-            FollowResult::Finished(Outcome::LoadFailed(error)) => {
-                own_error(error.clone()).map(Next::Failed)
-            }
-            FollowResult::Finished(Outcome::LockFailed(error)) if !may_read_through => {
+            FollowResult::Finished(Outcome::LockFailed(error)) if !patience.may_read_through() => {
                 return Err(error.clone());
             }
-            FollowResult::Finished(_) | FollowResult::Left => None,
-            FollowResult::TookOver(leader) => self.lead(leader, patience).await?,
-            FollowResult::GaveUp(GiveUp::ReadThrough) => Some(Next::Load(self.unshared(None))),
-            FollowResult::GaveUp(GiveUp::Fail(error)) => return Err(error),
-            FollowResult::Blocked(read) => {
-                let guard = self.read_beside(&read).await;
-                guard.map(|guard| Next::Load(self.unshared(Some(guard))))
+            FollowResult::Finished(Outcome::LockFailed(_) | Outcome::Abandoned)
+            | FollowResult::Left => Turn::StartOver,
+            FollowResult::Finished(outcome) => match self.accept(outcome, own_error) {
+                Some(next) => Turn::End(next),
+                None => {
+                    tracing::trace!(lock = &*self.entry.name, "a shared load was of no use");
+                    patience.on_useless_load();
+                    Turn::StartOver
+                }
+            },
+            FollowResult::TookOver(leader) => {
+                tracing::trace!(lock = &*self.entry.name, "a follower starts a second load");
+                self.lead(leader, patience).await?
             }
+            FollowResult::GaveUp(GiveUp::ReadThrough) => load_alone(None),
+            FollowResult::GaveUp(GiveUp::TimeOut) => return Err(self.timed_out()),
+            FollowResult::LoadBeside(read) => match self.read_lock().lock_beside(&read).await {
+                Some(protection) => load_alone(Some(protection)),
+                None => Turn::StartOver,
+            },
         })
     }
 
-    /// Returns `None` if the caller has to start over.
+    /// Returns the result of another caller's load, if it applies to this caller too.
+    pub fn accept<E>(
+        &self,
+        outcome: &Outcome<T>,
+        own_error: impl Fn(SharedError) -> Option<E>,
+    ) -> Option<Next<T, E>> {
+        match outcome {
+            Outcome::Loaded(loaded) => {
+                let is_usable = (loaded.was_locked || self.options.read_through_after.is_some())
+                    && self.is_young_enough(loaded.at);
+                match &loaded.value {
+                    _ if !is_usable => None,
+                    Some(value) => Some(Next::Value(value.clone())),
+                    None => self.page.map(|_| {
+                        tracing::trace!(lock = &*self.entry.name, "sharing an absence");
+                        Next::Absent
+                    }),
+                }
+            }
+            // The error may be about a key that this caller did not ask for, and may quote it.
+            Outcome::LoadFailed { error, load }
+                if load.names.iter().all(|it| self.asks_for(it)) =>
+            {
+                own_error(error.clone()?).map(Next::Failed)
+            }
+            _ => None,
+        }
+    }
+
     async fn lead<E>(
         &self,
         leader: FlightLeader<T>,
         patience: &Patience,
-    ) -> Result<Option<Next<T, E>>, LockError> {
+    ) -> Result<Turn<T, E>, LockError> {
         let access = {
             let access = pin!(self.within(patience, self.access(&leader)));
             flight::drive(&[&leader], access).await
         };
         let protection = match access {
             // Each follower checks the entry against its own `max_age`.
-            Ok(Some(Access::Revalidated(value))) => return Ok(Some(Next::Value(value))),
-            // The caller was set aside for a while, and its successor has probably loaded the value.
-            Ok(_) if leader.is_replaced() => return Ok(None),
-            // Or it was set aside while it checked a lapsed entry, and a writer has evicted it.
-            Ok(Some(Access::Locked(protection))) if !protection.guard.is_held() => return Ok(None),
-            Ok(Some(Access::Locked(protection))) => Some(protection),
-            Ok(None) => None,
+            Ok(Waited::Locked(Access::Revalidated(value))) => {
+                return Ok(Turn::End(Next::Value(value)));
+            }
+            Ok(Waited::Locked(Access::Locked(protection))) => Some(protection),
+            Ok(Waited::ReadThrough) => None,
             Err(error) => {
                 // In an outage, the callers fail together. Other errors depend on who asks.
                 if let LockError::Unavailable(_) = error {
@@ -186,45 +256,100 @@ impl<'a, T> Miss<'a, T> {
                 return Err(error);
             }
         };
-        let name = self.entry.name.clone();
-        Ok(Some(Next::Load(LoadKey::new(
-            name,
-            Some(leader),
-            protection,
-        ))))
+        // If the caller was not polled for a while, a follower or a writer may have taken its place.
+        let key = self.load_key(Some(leader), protection);
+        Ok(match key.may_start() {
+            true => Turn::End(Next::Load(key)),
+            false => Turn::StartOver,
+        })
     }
 
-    /// Awaits `access`, or returns `None` if the caller should load without it.
+    /// Awaits `access` for as long as the caller may wait for the read lock.
     pub async fn within<A>(
         &self,
         patience: &Patience,
         access: impl Future<Output = Result<A, LockError>>,
-    ) -> Result<Option<A>, LockError> {
+    ) -> Result<Waited<A>, LockError> {
+        // A re-entry needs no backend, and must not read past a sibling's write.
+        let patience = &match self.read.is_reentry() {
+            true => patience.without_read_through(),
+            false => *patience,
+        };
         let backend = &self.entry.session().backend;
         if patience.may_read_through() && !backend.is_connected_for(&self.entry.name) {
-            return Ok(None);
+            return Ok(Waited::ReadThrough);
         }
         let mut access = pin!(access);
         with_timers(pin!(async {
             tokio::select! {
                 biased;
                 result = &mut access => match result {
-                    Err(LockError::Unavailable(_)) if patience.may_read_through() => Ok(None),
-                    result => result.map(Some),
+                    Err(error) if patience.may_read_through() => self.read_through_on(error),
+                    result => result.map(Waited::Locked),
                 },
-                give_up = patience.exhausted() => match give_up {
-                    GiveUp::ReadThrough => Ok(None),
-                    GiveUp::Fail(error) => Err(error),
+                give_up = self.give_up(patience) => match give_up {
+                    GiveUp::ReadThrough => Ok(Waited::ReadThrough),
+                    GiveUp::TimeOut => Err(self.timed_out()),
                 },
             }
         }))
         .await
     }
 
-    /// Prepares a load whose result is neither shared nor cached.
-    pub fn unshared(&self, guard: Option<Guard>) -> LoadKey<T> {
-        let protection = guard.map(|guard| Protection::new(guard, None));
-        LoadKey::new(self.entry.name.clone(), None, protection)
+    /// Completes when the caller may no longer wait for the read lock, or would do so forever.
+    pub async fn give_up(&self, patience: &Patience) -> GiveUp {
+        // The probe of a re-entry would be queued for the caller's own lock.
+        let may_be_in_cycle = !self.read.is_reentry();
+        tokio::select! {
+            biased;
+            give_up = patience.run_out() => give_up,
+            held = cycle::detect(&self.entry), if may_be_in_cycle => {
+                if !patience.may_read_through() {
+                    telemetry::lookup_gave_way(&self.entry.name, &held);
+                }
+                patience.give_up()
+            }
+        }
+    }
+
+    /// The arguments were checked before, so a refusal is the backend's, for example over a quota.
+    fn read_through_on<A>(&self, error: LockError) -> Result<Waited<A>, LockError> {
+        match &error {
+            LockError::Unavailable(_) => {}
+            LockError::Refused(_) if self.core.is_refused.swap(true, Relaxed) => {}
+            LockError::Refused(_) => telemetry::lookups_read_through(&self.entry.name, &error),
+            _ => return Err(error),
+        }
+        Ok(Waited::ReadThrough)
+    }
+
+    /// Without a `leader`, the result is neither shared nor cached.
+    pub fn load_key(
+        &self,
+        leader: Option<FlightLeader<T>>,
+        protection: Option<Protection>,
+    ) -> LoadKey<T> {
+        if protection.is_some() && self.core.is_refused.load(Relaxed) {
+            self.core.is_refused.store(false, Relaxed);
+        }
+        LoadKey {
+            name: self.entry.name.clone(),
+            leader,
+            protection,
+        }
+    }
+
+    fn timed_out(&self) -> LockError {
+        let lock = self.entry.name.to_string();
+        LockError::TimedOut { lock }
+    }
+
+    /// Returns whether the call includes the key of the lock `name`.
+    fn asks_for(&self, name: &str) -> bool {
+        let key = &name[self.core.locks.key_start()..];
+        self.page.map_or(key == self.key, |keys| {
+            keys.binary_search_by(|it| (**it).cmp(key)).is_ok()
+        })
     }
 
     /// Returns whether a load that started at `loaded_at` satisfies this caller's `max_age`.

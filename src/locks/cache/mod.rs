@@ -2,7 +2,8 @@
 //!
 //! A value is loaded under a read lock, and served only while that lock is still held. A writer
 //! cannot start before every cache has released, so no value is older than the last completed
-//! write. [`Cache`] and [`Cached`] are thin handles: start at [`lookup`].
+//! write. [`Cache`] and [`Cached`] are thin handles: start at [`lookup`]. `engine::cache` has the life
+//! of an entry, the requests of a miss, and the time constants.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -10,18 +11,21 @@
 //! | [`many`] | `get_many_with` |
 //! | [`miss`] | Leads or follows the load of a missing value |
 //! | [`access`] | Gets a leader its read lock, or revalidates the entry |
+//! | [`read_lock`] | Acquires the read lock of a load, under a volume lease if it can |
 //! | [`core`](self::core) | Serves hits, and adds and removes entries |
 //! | [`store`] | The entries |
 //! | [`eviction`] | Chooses the entry that makes room |
 //! | [`flight`] | Lets concurrent callers share a load |
 //! | [`follow`] | Waits for another caller's load, and takes over if that is stuck |
 //! | [`patience`] | Bounds every wait of a lookup |
+//! | [`cycle`] | Detects a deadlock between lookups and writers |
 //! | [`job`] | Runs a load, and caches and shares its result |
-//! | [`load`] | Makes a load a callee of its read lock, and cancels it if that is lost |
+//! | [`load`] | Makes a load a callee of its read lock, and restores that lock or cancels the load |
 //! | [`write`](mod@write) | The write that outlives its caller |
 
 mod access;
 mod core;
+mod cycle;
 mod error;
 mod eviction;
 mod flight;
@@ -34,6 +38,7 @@ mod many;
 mod metrics;
 mod miss;
 mod patience;
+mod read_lock;
 mod single;
 mod store;
 mod write;

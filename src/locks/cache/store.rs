@@ -150,8 +150,8 @@ impl<T> Store<T> {
     }
 }
 
-/// FNV-1a.
-fn hash(key: &str) -> u64 {
+/// FNV-1a, which is the same in every process and version.
+pub fn hash(key: &str) -> u64 {
     key.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })

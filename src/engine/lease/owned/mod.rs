@@ -1,14 +1,15 @@
 //! One ticket's requests, from acquire to release.
 //!
 //! An [`OwnedTicket`] owns a ticket, whether it is still queued or already granted, and releases it on
-//! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`recheck`]
-//! paces it, [`aside`] keeps a writer from stalling readers, and [`tokens`]
+//! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`request`] sends
+//! its requests, [`recheck`] paces them, [`aside`] keeps a writer from stalling readers, and [`tokens`]
 //! issues fencing tokens to the tasks that use the hold.
 
 mod aside;
 mod duplicate;
 mod keep;
 mod recheck;
+mod request;
 mod tokens;
 mod transfer;
 mod wait;
@@ -25,6 +26,7 @@ use crate::engine::session::Session;
 use crate::engine::session::release::release;
 use crate::engine::session::renewal::renew_unpinned;
 use crate::engine::session::ticket::Ticket;
+use crate::engine::session::waiting::Aside;
 use crate::error::{LockError, Lost};
 use crate::protocol::{BackendError, PendingReply, Reply};
 
@@ -36,11 +38,11 @@ pub struct OwnedTicket {
     has_sent_request: bool,
     /// An unanswered request, which the next task resumes if the sender is cancelled. The mutex
     /// only makes `OwnedTicket` `Sync`.
-    in_flight: Mutex<Option<wait::InFlight>>,
+    in_flight: Mutex<Option<request::InFlight>>,
     /// When the latest request was answered with `Queued`.
     queued_at: Option<Instant>,
-    /// Only for a writer that has been queued.
-    detours: Option<Box<aside::Detours>>,
+    /// Only for a writer that has been queued, until it is granted the lock.
+    aside: Option<Arc<Aside>>,
     /// The start of the token range, once a renewal has extended it.
     range_start: AtomicI64,
     release_on_drop: AtomicBool,
@@ -55,7 +57,7 @@ impl OwnedTicket {
             has_sent_request: false,
             in_flight: Mutex::new(None),
             queued_at: None,
-            detours: None,
+            aside: None,
             range_start: AtomicI64::new(0),
             release_on_drop: AtomicBool::new(true),
         }

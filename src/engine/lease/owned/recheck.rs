@@ -64,7 +64,9 @@ impl OwnedTicket {
             waiter_timeout,
             ..self.ticket.request.clone()
         });
+        let aside = self.aside.take();
         *self = Self::new(self.session.clone(), ticket);
+        self.aside = aside;
     }
 
     fn recheck_interval(&self) -> Duration {

@@ -7,43 +7,59 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Holder, State};
+use crate::engine::cache::timing::LOAD_CHECK_INTERVAL;
 use crate::engine::reentry::record::GuardId;
 use crate::telemetry;
 
-/// A writer waits for a load for a sixth of the lease, but at least this long.
-const MIN_WRITER_WAIT: Duration = Duration::from_secs(5);
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The loads that use a holder.
+#[derive(Clone, Copy)]
+pub(super) enum Loads {
+    None,
+    /// They may block a writer for `limit`.
+    Running {
+        limit: Duration,
+    },
+    Evicted,
+}
 
 impl Holder {
-    /// Marks `guard` as the read lock of a load.
-    pub fn begin_load(self: &Arc<Self>, guard: GuardId) {
+    /// Marks `guard` as the read lock of a load that may block a writer for `limit`.
+    pub fn begin_load(self: &Arc<Self>, guard: GuardId, limit: Duration) {
         let mut state = self.state();
         state.record.mark_load(guard);
+        let limit = match state.loads {
+            Loads::Running { limit: other } => limit.max(other),
+            Loads::None | Loads::Evicted => limit,
+        };
+        state.loads = Loads::Running { limit };
         self.schedule_load_check(&mut state);
     }
 
-    /// Returns whether a load has lost its guard to a writer.
+    /// Returns whether the loads have lost their guards to a writer.
     pub fn has_evicted_loads(&self) -> bool {
-        self.state().has_evicted_loads
+        matches!(self.state().loads, Loads::Evicted)
     }
 
-    pub(super) fn check_loads(self: &Arc<Self>) {
-        let evicted_after = self.update(|state| {
-            let limit = MIN_WRITER_WAIT.max(state.ticket.effective_lease() / 6);
+    pub(super) fn evict_overdue_loads(self: &Arc<Self>) {
+        let Loads::Running { limit } = self.state().loads else {
+            return;
+        };
+        let is_evicted = self.update(|state| {
             let is_evicted = state.ticket.wanted_for() >= Some(limit) && state.record.evict_loads();
-            state.has_evicted_loads |= is_evicted;
+            if is_evicted {
+                state.loads = Loads::Evicted;
+            }
             self.schedule_load_check(state);
-            is_evicted.then_some(limit)
+            is_evicted
         });
-        if let Some(limit) = evicted_after {
+        if is_evicted {
             telemetry::load_gave_way(&self.name, limit);
         }
     }
 
     fn schedule_load_check(self: &Arc<Self>, state: &mut State) {
         if state.record.has_loads() {
-            self.advance_by(state, state.ticket.now() + CHECK_INTERVAL);
+            self.advance_by(state, state.ticket.now() + LOAD_CHECK_INTERVAL);
         }
     }
 }

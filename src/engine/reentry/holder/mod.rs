@@ -60,7 +60,7 @@ struct State {
     kept_copy: Option<Arc<KeptCopy>>,
     /// When the watchdog advances the record next, so that a hung task cannot keep the lock.
     next_deadline: Option<Deadline>,
-    has_evicted_loads: bool,
+    loads: loads::Loads,
 }
 
 /// The holds of a holder that has just ended. Dropping them releases them.
@@ -102,11 +102,11 @@ impl Holder {
                 loans: BTreeMap::new(),
                 kept_copy: None,
                 next_deadline: None,
-                has_evicted_loads: false,
+                loads: loads::Loads::None,
             }),
         });
         if entrant.deadline.is_some() {
-            holder.update(|_| ());
+            holder.expire_guards();
         }
         (holder, guard)
     }
@@ -236,6 +236,11 @@ impl Holder {
         self.state.lock_unpoisoned()
     }
 
+    /// Ends the guards that have reached their `max_hold` or another deadline, and schedules the next.
+    fn expire_guards(self: &Arc<Self>) {
+        self.update(|state| state.record.expire(|| self.session.backend.clock()()));
+    }
+
     /// Changes the state, and releases the lock if that ends the record.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         self.transition(change).0
@@ -303,8 +308,8 @@ impl Holder {
 impl Expiring for Holder {
     fn on_deadline(self: Arc<Self>, deadline: Deadline) {
         self.state().next_deadline.take_if(|next| *next == deadline);
-        // Like any update, this also expires guards, and schedules the next deadline.
-        self.check_loads();
+        self.expire_guards();
+        self.evict_overdue_loads();
     }
 }
 

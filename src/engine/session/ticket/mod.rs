@@ -35,20 +35,19 @@
 //! | `user` | Acquirer | `begin_use`, also for a spare permit | A waiting ticket gains none |
 //! | | User | `move_to`, `move_to_background`, `end_use` | |
 //! | `deadline` | Acquirer | While its acquire still waits for something else: `set_deadline`, `clear_deadline` | |
-//! | | Acquirer, the watchdog, a release of the parent, or a batch renewal that finds the parent gone | `follow_parent`, if the ticket has a parent | A parent's deadline that has passed is final |
 //! | `is_contended` | Events, acquirer, renewer | On `on_contended`, or a grant or renewal that reports a waiter. Also on `on_disconnected`, and at the exit of a synchronous program | Never cleared |
 //! | `wanted_at` | The same | As above, but not on a disconnect, and not while the ticket is queued | Implies `is_contended`. Only `on_queued` clears it, if the ticket is then waiting |
 //! | `was_queued` | Acquirer | `on_queued` | Never cleared |
 //! | `is_pinned` | Any guard of the hold | Before a request on its behalf: `pin` | Never cleared |
 //! | `recheck_requested_at` | Events | `on_recheck`, a handoff that is too short, or `on_contended` while relaxed | |
 //! | | Acquirer | `on_queued` clears it, if that request was sent afterwards | |
-//! | `unconfirmed_at` | Events | `mark_unconfirmed`, after a reconnect or revocation. `on_disconnected`, if the policy revalidates | Never cleared |
-//! | `needs_revalidation` | Events | Set with `unconfirmed_at`, if the policy revalidates | Implies `unconfirmed_at` |
+//! | `unconfirmed_at` | Events | `mark_unconfirmed`, after a reconnect or revocation. `on_disconnected`, for a cache's hold | Never cleared |
+//! | `needs_revalidation` | Events | Set with `unconfirmed_at`, for a cache's hold | Implies `unconfirmed_at` |
 //! | | Renewer | `on_renewed` clears it, if that renewal was sent afterwards | |
 //! | `not_held_at` | Renewer | `on_not_held` | Only rises |
 //! | `loss` | Whichever detects it first | `on_not_held`, `end`, `end_use`, `report_loss` | Never cleared |
-//! | `policy` | The creator | `set_policy`, before the first request. A ticket that may queue gets it only after its grant | Set once |
-//! | `background_parent` | User | `also_end_with`, after `move_to_background` | Set once |
+//! | `round_trip` | Acquirer | `on_queued`, `on_granted` | |
+//! | `role` | The creator | `set_role`, before the first request. A ticket that may queue gets it only after its grant | Set once |
 //! | `last_token` | Acquirer | `issue_token`, for each task that gets the hold | Only rises |
 //! | | A multi-lock | `on_token_raised`, on a pinned ticket | |
 //! | `permits` | User | `shrink_to`, on a pinned ticket, before a partial release | Only falls |
@@ -61,22 +60,23 @@
 
 mod atomics;
 mod pinned;
-mod policy;
 mod queries;
 mod replies;
+mod role;
 mod state;
 mod usage;
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use atomics::Atomics;
 pub use pinned::PinnedTicket;
-pub use policy::{EndObserver, Loss, OnContention, OnDisconnect, Policy, Renewal};
 pub use queries::Standing;
+pub use role::{CacheHold, EndObserver, Role, SharedDeadline};
 pub use state::User;
 use state::{Phase, TicketState};
 
@@ -95,8 +95,7 @@ pub struct Ticket {
     /// Orders the tickets of one client by age.
     pub sequence: u64,
     atomics: Atomics,
-    policy: OnceLock<Policy>,
-    background_parent: OnceLock<Arc<Ticket>>,
+    role: OnceLock<Role>,
     clock: Clock,
     state: Mutex<TicketState>,
     changed: Notify,
@@ -108,8 +107,7 @@ impl Ticket {
             atomics: Atomics::new(request.permits),
             request,
             sequence,
-            policy: OnceLock::new(),
-            background_parent: OnceLock::new(),
+            role: OnceLock::new(),
             clock,
             changed: Notify::new(),
             state: Mutex::new(TicketState {
@@ -127,6 +125,7 @@ impl Ticket {
                 not_held_at: None,
                 needs_revalidation: false,
                 loss: None,
+                round_trip: Duration::ZERO,
             }),
         }
     }
@@ -140,7 +139,7 @@ impl Ticket {
     /// Records and logs a loss.
     pub fn report_loss(&self, reason: LossReason) {
         self.modify(|state| state.loss = state.loss.or(Some(reason)));
-        if self.policy().loss == Loss::Routine {
+        if self.is_for_cache() {
             let lock = &*self.request.lock;
             return tracing::debug!(lock, "a hold is lost, and will be acquired again on demand");
         }
@@ -164,6 +163,9 @@ impl Ticket {
         let mut state = self.state.lock_unpoisoned();
         let before = cfg!(debug_assertions).then(|| *state);
         let output = change(&mut state);
+        if let Some(deadline) = self.shared_deadline() {
+            deadline.set(state.held_until());
+        }
         if let Some(before) = before {
             state.assert_follows(&before);
         }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use futures_util::future::OptionFuture;
+use tokio::time::{Instant, sleep};
 
+use super::Ticket;
 use super::state::{TicketState, User};
-use super::{OnContention, Ticket};
 use crate::error::LossReason;
 use crate::sync::MutexExt;
 
@@ -15,7 +16,7 @@ pub enum Standing {
     Valid,
     /// The connection was lost, so a renewal must decide.
     Unconfirmed,
-    /// A parent has ended. The hold is never trusted again, but is renewed until someone waits for it.
+    /// Its volume lease has ended. The hold is never trusted again, but is kept until a writer waits.
     Lapsed,
     Invalid,
 }
@@ -33,7 +34,12 @@ impl Ticket {
 
     /// Returns how long the hold lasts without another renewal.
     pub fn remaining(&self) -> Duration {
-        self.state.lock_unpoisoned().remaining(self.now())
+        let own = self.state.lock_unpoisoned().remaining(self.now());
+        self.volume().map_or(own, |volume| own.min(volume.remaining()))
+    }
+
+    pub fn round_trip(&self) -> Duration {
+        self.state.lock_unpoisoned().round_trip
     }
 
     pub fn held_for(&self) -> Duration {
@@ -45,6 +51,10 @@ impl Ticket {
     }
 
     pub fn is_held(&self) -> bool {
+        self.has_own_lease() && self.volume().is_none_or(Self::has_own_lease)
+    }
+
+    pub(super) fn has_own_lease(&self) -> bool {
         // Shared readers contend for the mutex, so read the clock outside it. Only a negative result,
         // which is final, has to be ordered with a concurrent renewal.
         let lease_end = self.state.lock_unpoisoned().held_until();
@@ -73,20 +83,21 @@ impl Ticket {
     }
 
     pub fn loss_reason(&self) -> Option<LossReason> {
+        let lapse = self.has_lapsed().then_some(LossReason::Expired);
         let state = self.state.lock_unpoisoned();
-        state.loss.or(state.undetected_loss(self.now()))
+        state.loss.or(state.undetected_loss(self.now())).or(lapse)
     }
 
     pub fn standing(&self) -> Standing {
+        self.standing_at(self.now())
+    }
+
+    pub fn standing_at(&self, now: Instant) -> Standing {
         let state = self.state.lock_unpoisoned();
-        let now = self.now();
-        if state.is_contended {
+        if state.is_contended || !state.is_held(now) {
             Standing::Invalid
-        } else if !state.is_held(now) {
-            match state.is_lapsed(now) {
-                true => Standing::Lapsed,
-                false => Standing::Invalid,
-            }
+        } else if self.volume().is_some_and(|volume| !volume.is_held_at(now)) {
+            Standing::Lapsed
         } else if state.needs_revalidation {
             Standing::Unconfirmed
         } else {
@@ -105,7 +116,7 @@ impl Ticket {
         state.is_background()
             && state.is_contended
             && !state.is_ended()
-            && self.policy().on_contention == OnContention::Release
+            && self.cache_hold().is_some()
     }
 
     /// Returns what the hold is in use for, while it is held.
@@ -150,8 +161,16 @@ impl Ticket {
         let state = self.state.lock_unpoisoned();
         state.user.is_some()
             && state.lease().is_some_and(|lease| {
-                self.is_renewal_due((lease.expires_at - self.now()).saturating_sub(within))
+                (lease.expires_at - self.now()).saturating_sub(within) < self.renewal_threshold()
             })
+    }
+
+    /// Returns when a cached hold is due for renewal. Until then, only an event can change it.
+    pub fn idle_until(&self) -> Option<Instant> {
+        self.cache_hold()?;
+        let state = self.state.lock_unpoisoned();
+        let lease = state.lease().filter(|_| state.is_background())?;
+        lease.expires_at.checked_sub(self.renewal_threshold())
     }
 
     /// Returns whether the hold ran out while in use, and has not been released yet.
@@ -171,15 +190,26 @@ impl Ticket {
         self.wait_for(|state| state.is_contended || state.is_ended()).await;
     }
 
+    /// Completes when the backend has reported a waiter.
+    pub async fn wanted(&self) {
+        self.wait_for(|state| state.wanted_at.is_some()).await;
+    }
+
     /// Completes when the lock is no longer held.
     pub async fn lost(&self) {
         loop {
             let changed = self.changed.notified();
+            let volume_changed = OptionFuture::from(self.volume().map(|it| it.changed.notified()));
             let remaining = self.remaining();
             if remaining.is_zero() {
                 return;
             }
-            let _ = timeout(remaining, changed).await;
+            tokio::select! {
+                biased;
+                () = changed => {}
+                Some(()) = volume_changed => {}
+                () = sleep(remaining) => {}
+            }
         }
     }
 

@@ -39,6 +39,7 @@ impl Ticket {
                 _ => {}
             }
             state.was_queued = true;
+            state.round_trip = now - sent_at;
             if state.is_waiting() {
                 state.wanted_at = None;
             }
@@ -68,6 +69,7 @@ impl Ticket {
 
     pub fn on_granted(&self, grant: Grant, sent_at: Instant) {
         self.update(|state, now| {
+            state.round_trip = now - sent_at;
             if !state.is_ended() && state.not_held_at <= Some(sent_at) {
                 state.hold(Lease {
                     grant,
@@ -85,7 +87,7 @@ impl Ticket {
             if grant.is_contended {
                 state.mark_wanted(now);
             }
-            if (state.is_held(now) || state.is_lapsed(now))
+            if state.is_held(now)
                 && let Phase::Held(lease) = &mut state.phase
             {
                 lease.expires_at = lease.expires_at.max(expiry(sent_at, grant.lease));
@@ -134,7 +136,7 @@ impl Ticket {
     /// is not marked as contended, because that is final. It waits for a renewal to confirm it instead.
     pub fn on_disconnected(&self) {
         self.update(|state, now| {
-            if self.revalidates() {
+            if self.is_for_cache() {
                 state.unconfirmed_at = Some(now);
                 state.needs_revalidation = true;
             }
@@ -146,7 +148,7 @@ impl Ticket {
     pub fn mark_unconfirmed(&self) {
         self.update(|state, now| {
             state.unconfirmed_at = Some(now);
-            state.needs_revalidation = self.revalidates();
+            state.needs_revalidation = self.is_for_cache();
             if state.user.is_none()
                 && let Phase::Held(lease) = &mut state.phase
             {

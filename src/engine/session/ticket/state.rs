@@ -33,6 +33,8 @@ pub struct TicketState {
     /// The hold must not be relied on until a renewal sent after `unconfirmed_at` succeeds.
     pub needs_revalidation: bool,
     pub loss: Option<LossReason>,
+    /// How long the latest acquiring request took.
+    pub round_trip: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +64,7 @@ pub enum User {
     Task(task::Id),
     /// A future run by `block_on` has no task ID.
     Thread(ThreadId),
-    /// The client keeps the hold without any task or guard, under the ticket's policy.
+    /// A cache keeps the hold, without any task or guard.
     Background,
 }
 
@@ -150,13 +152,6 @@ impl TicketState {
         self.held_until().is_some_and(|end| now < end)
     }
 
-    /// Returns whether the backend still has a hold in the background, although a parent has ended.
-    pub fn is_lapsed(&self, now: Instant) -> bool {
-        self.is_background()
-            && !self.is_held(now)
-            && self.lease().is_some_and(|lease| now < lease.expires_at)
-    }
-
     pub fn held_until(&self) -> Option<Instant> {
         let expires_at = self.lease()?.expires_at;
         Some(self.deadline.map_or(expires_at, |deadline| deadline.min(expires_at)))
@@ -184,7 +179,7 @@ impl TicketState {
     /// Returns why a hold that is still in use has run out, if it has.
     pub fn undetected_loss(&self, now: Instant) -> Option<LossReason> {
         let lease = self.lease()?;
-        if self.user.is_none() || self.is_held(now) || self.is_lapsed(now) {
+        if self.user.is_none() || self.is_held(now) {
             None
         } else if self.deadline.is_some_and(|deadline| deadline < lease.expires_at) {
             Some(LossReason::MaxHold)

@@ -79,6 +79,10 @@ impl Ticket {
         if was_background {
             self.notify_observer();
         }
+        if self.is_volume() {
+            // The guards that it covers have ended too.
+            EARLY_LOSSES.fetch_add(1, SeqCst);
+        }
         was_held && self.was_used()
     }
 

@@ -1,0 +1,97 @@
+//! Messages to the clients that hold or wait for a lock, sent as labelled tickets in its queue.
+//!
+//! Every backend can queue a ticket and list the queue, and to an older client a signal is just
+//! another waiter. A signal is released as soon as it is granted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_all};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::timing::POLL_INTERVAL;
+use crate::engine::lease::owned::OwnedTicket;
+use crate::engine::session::Session;
+use crate::engine::session::ticket::Ticket;
+use crate::protocol::{Kind, TicketInfo, TicketTags};
+
+/// The label with which a load tells a waiting writer that it is making progress.
+const ANSWER: &str = "lockwright:loading";
+
+pub struct Signal {
+    pub lock: Arc<str>,
+    /// The kind that the sender waits for. On ZooKeeper, it selects the queue.
+    pub kind: Kind,
+    pub label: Arc<str>,
+}
+
+/// The signals that one sender has in the queues. Dropping this withdraws them.
+pub struct Signals<'a> {
+    session: &'a Arc<Session>,
+    queued: Vec<OwnedTicket>,
+}
+
+impl<'a> Signals<'a> {
+    pub fn new(session: &'a Arc<Session>) -> Self {
+        Self {
+            session,
+            queued: Vec::new(),
+        }
+    }
+
+    /// Queues `signals`, and only then withdraws the earlier ones, so that no listing misses both.
+    pub async fn replace(&mut self, signals: Vec<Signal>) {
+        let session = self.session;
+        let enqueue = |Signal { lock, kind, label }| {
+            let kind = match kind {
+                Kind::Read | Kind::Write => Kind::Read,
+                _ => Kind::Exclusive,
+            };
+            let tags = TicketTags {
+                label: Some(label),
+                ..TicketTags::default()
+            };
+            let ticket = session.register(lock, kind, 1, None, session.config.lease, &tags);
+            OwnedTicket::new(session.clone(), ticket).enqueue()
+        };
+        let queued = join_all(signals.into_iter().map(enqueue)).await;
+        self.queued = queued.into_iter().flatten().collect();
+    }
+
+    /// Leaves the signals in their queues until `end`.
+    pub async fn keep_until(&mut self, end: Instant) {
+        while !self.queued.is_empty() {
+            let granted = select_all(self.queued.iter().map(|it| Box::pin(it.ticket.woken())));
+            let Ok(index) = timeout_at(end, granted).await.map(|((), index, _)| index) else {
+                return;
+            };
+            self.queued.swap_remove(index);
+        }
+        sleep_until(end).await;
+    }
+}
+
+/// Answers the writers that wait for `hold`, until the future is dropped or no longer polled.
+///
+/// One answer would not do, because the process can die after it.
+pub async fn answer_writers(session: &Arc<Session>, hold: &Ticket) {
+    hold.wanted().await;
+    // Most loads end before a writer would miss their answer.
+    const FIRST_DELAY: Duration = POLL_INTERVAL.checked_div(4).unwrap();
+    sleep(FIRST_DELAY).await;
+    let (mut signals, label) = (Signals::new(session), Arc::<str>::from(ANSWER));
+    loop {
+        let next = Instant::now() + POLL_INTERVAL;
+        let answer = Signal {
+            lock: hold.request.lock.clone(),
+            kind: Kind::Read,
+            label: label.clone(),
+        };
+        signals.replace(vec![answer]).await;
+        signals.keep_until(next).await;
+    }
+}
+
+pub(super) fn is_answer(ticket: &TicketInfo) -> bool {
+    ticket.label.as_deref() == Some(ANSWER)
+}

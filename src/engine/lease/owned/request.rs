@@ -1,0 +1,89 @@
+//! Sending one acquiring request, and applying its reply to the ticket.
+
+use std::sync::PoisonError;
+
+use tokio::runtime::{self, Handle};
+use tokio::time::Instant;
+
+use super::OwnedTicket;
+use crate::error::LockError;
+use crate::protocol::{Operation, PendingReply, Reply, Result};
+
+pub(super) struct InFlight {
+    reply: PendingReply,
+    sent_at: Instant,
+    /// The runtime that owns the request's timers.
+    runtime: runtime::Id,
+}
+
+impl OwnedTicket {
+    /// Sends one request that does not queue, and is not retried. The ticket must be new.
+    pub(in crate::engine) async fn attempt(mut self) -> Result<Option<Self>> {
+        if self.send(Operation::TryAcquire, Instant::now()).is_err() {
+            return Ok(None);
+        }
+        if self.receive().await? == Reply::Busy {
+            self.disown();
+        }
+        Ok(self.begin_use().map(|_| self))
+    }
+
+    /// Sends one request, and keeps the ticket only if that has queued it. The ticket must be new.
+    pub(in crate::engine) async fn enqueue(mut self) -> Option<Self> {
+        self.send(Operation::Acquire, Instant::now()).ok()?;
+        matches!(self.receive().await, Ok(Reply::Queued { .. })).then_some(self)
+    }
+
+    /// Sends a request, unless a cancelled task left one in flight that can still be trusted.
+    pub(super) fn send(
+        &mut self,
+        operation: Operation,
+        deadline: Instant,
+    ) -> Result<(), LockError> {
+        let runtime = Handle::current().id();
+        let trusted_since = self
+            .in_flight()
+            .as_ref()
+            .and_then(|request| (request.runtime == runtime).then_some(request.sent_at));
+        if trusted_since.is_none_or(|sent_at| self.ticket.is_unconfirmed_since(sent_at)) {
+            *self.in_flight() = None;
+            let sent_at = self.ticket.now();
+            let adjusted = self.prepare_request(deadline);
+            self.queued_at = None;
+            let request = adjusted.as_deref().unwrap_or(&self.ticket.request);
+            let reply = self.session.send(self.session.link.locate(Some(runtime)), |backend| {
+                backend.submit(operation, request)
+            })?;
+            *self.in_flight() = Some(InFlight {
+                reply,
+                sent_at,
+                runtime,
+            });
+        }
+        Ok(())
+    }
+
+    /// Awaits the request in flight and applies its reply to the ticket.
+    pub(super) async fn receive(&mut self) -> Result<Reply> {
+        let request = self.in_flight().as_mut().expect("`send` precedes `receive`");
+        let sent_at = request.sent_at;
+        let reply = (&mut request.reply).await;
+        *self.in_flight() = None;
+        if reply.is_ok() {
+            self.session.link.on_reply();
+        }
+        match reply {
+            Ok(Reply::Granted(grant)) => self.ticket.on_granted(grant, sent_at),
+            Ok(Reply::Queued { .. }) => {
+                self.ticket.on_queued(sent_at);
+                self.queued_at = Some(Instant::now());
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    pub(super) fn in_flight(&mut self) -> &mut Option<InFlight> {
+        self.in_flight.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+}

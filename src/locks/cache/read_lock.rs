@@ -1,0 +1,204 @@
+//! Acquires the read lock under which a key is loaded.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::smallvec;
+use tokio::time::{Instant, sleep};
+
+use super::core::{Core, Locks, Options};
+use crate::engine::{
+    Acquire, Claim, Covered, CoveredRead, Generation, GuardPart, GuardView, LockEntry, LockOptions,
+    OwnedTicket, RETRY_DELAY, is_unbroken,
+};
+use crate::error::LockError;
+use crate::locks::guard::Guard;
+use crate::locks::lock::Lock;
+use crate::owner::Owner;
+use crate::protocol::timing::COVERED_LEASE;
+use crate::protocol::{Feature, Kind};
+
+/// A key's read lock, and the generation that its value would be cached in.
+pub struct Protection {
+    pub guard: Guard,
+    /// `None` if the value cannot be cached.
+    pub generation: Option<Generation>,
+}
+
+/// The read lock of one key, with the options of one handle.
+pub struct ReadLock<'a, T> {
+    pub core: &'a Core<T>,
+    pub options: &'a Options,
+    pub entry: &'a Arc<LockEntry>,
+}
+
+impl Protection {
+    pub fn read(&self) -> &GuardView {
+        self.guard.parts[0].view()
+    }
+
+    /// Returns `false` if either hold has ended, for example while the caller was not polled.
+    pub fn is_intact(&self) -> bool {
+        self.guard.is_held() && self.generation.as_ref().is_some_and(Generation::is_current)
+    }
+}
+
+impl<T> ReadLock<'_, T> {
+    /// Waits for as long as a writer has the lock.
+    pub async fn lock(&self) -> Result<Protection, LockError> {
+        if self.is_plain() {
+            return Ok(self.protect(self.plain().lock().await?, None));
+        }
+        let mut queued: Option<Guard> = None;
+        loop {
+            let generation = self.generation().await;
+            if let Covered::Granted(hold) = self.try_covered().await {
+                // An owner's new hold would otherwise join this one, and be released.
+                drop(queued);
+                return Ok(self.protect(self.guard(hold), generation));
+            }
+            if let Some(guard) = queued.take().filter(Guard::is_held) {
+                guard.parts[0].confirm();
+                return Ok(self.protect(guard, generation));
+            }
+            // Only a ticket with a short lease may queue, and it reports whatever error there is.
+            let guard = self.adopt(self.uncovered().lock().await?);
+            if guard.parts[0].is_reentry {
+                return Ok(self.protect(guard, None));
+            }
+            // Otherwise the hold would be renewed forever if this future is no longer polled.
+            guard.parts[0].make_provisional(guard.parts[0].view().lease());
+            queued = Some(guard);
+        }
+    }
+
+    /// Like [`lock`](Self::lock), but returns `None` instead of waiting or failing.
+    pub async fn try_lock(&self) -> Option<Protection> {
+        if self.is_plain() {
+            return Some(self.protect(self.plain().try_lock().await.ok()??, None));
+        }
+        let generation = self.generation().await;
+        let guard = match self.try_covered().await {
+            Covered::Granted(hold) => self.guard(hold),
+            Covered::Busy => return None,
+            Covered::Unavailable => self.adopt(self.uncovered().try_lock().await.ok()??),
+        };
+        Some(self.protect(guard, generation))
+    }
+
+    /// Acquires the lock without queueing, beside the load that holds `read`.
+    pub async fn lock_beside(&self, read: &GuardView) -> Option<Protection> {
+        // Try a separate read lock first, because a load whose guard is shared cannot cache its value.
+        // If a waiting writer makes that fail, the value would not be cached anyway.
+        let shared = || Some(self.protect(self.wrap(GuardPart::share(read)?), None));
+        self.try_lock().await.or_else(shared)
+    }
+
+    /// Replaces a protection whose volume lease has ended. Returns `None` if a write may have come in
+    /// between, or if the backend has not answered by `deadline`.
+    pub async fn restore(&self, lapsed: &Protection, deadline: Instant) -> Option<Protection> {
+        let (session, old) = (self.entry.session(), lapsed.read().ticket());
+        while lapsed.read().has_lapsed() && Instant::now() < deadline {
+            let generation = self.generation().await;
+            match self.try_covered().await {
+                // The writer will revoke the old hold, if it has not yet.
+                Covered::Busy => return None,
+                Covered::Unavailable => {}
+                Covered::Granted(hold) => {
+                    let is_same = |new: &Generation| {
+                        lapsed.generation.as_ref().is_some_and(|old| old.is_same_as(new))
+                    };
+                    let restored = self.protect(self.guard(hold), generation.filter(is_same));
+                    if let Ok(is_unbroken) = is_unbroken(session, &old).await {
+                        return is_unbroken.then_some(restored);
+                    }
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        None
+    }
+
+    /// Returns the lock as the application would acquire it.
+    pub fn plain(&self) -> Lock {
+        self.options.apply(Lock::new(Kind::Read, [self.entry.clone()]))
+    }
+
+    /// A re-entry shares its caller's hold. A backend without events has no caches to tell apart.
+    fn is_plain(&self) -> bool {
+        !self.entry.supports(Feature::ContentionEvents) || self.plain().is_reentry()
+    }
+
+    /// From now on a writer can evict the guard, even if its caller is no longer polled.
+    fn protect(&self, mut guard: Guard, generation: Option<Generation>) -> Protection {
+        guard.make_reentrant();
+        if let Some((holder, id)) = guard.parts[0].view().holder() {
+            holder.begin_load(id, self.options.load_limit(self.entry.session()));
+        }
+        Protection { guard, generation }
+    }
+
+    async fn generation(&self) -> Option<Generation> {
+        match &self.core.locks {
+            _ if Owner::current().is_some() => None,
+            Locks::Single(_) => Some(Generation::Endless),
+            Locks::Keyed { generations, .. } => {
+                generations
+                    .current(self.entry.session(), &self.entry.name, self.short_lease())
+                    .await
+            }
+        }
+    }
+
+    async fn try_covered(&self) -> Covered {
+        let (session, owner) = (self.entry.session(), Owner::current());
+        let read = CoveredRead {
+            lock: &self.entry.name,
+            cache: self.core.locks.name(),
+            owner: owner.as_ref(),
+            volume_lease: self.short_lease(),
+            lease: match self.core.locks {
+                // One value is cheap to renew, and may share its lock with writers that revoke nothing.
+                Locks::Single(_) => self.options.chosen_lease(session),
+                Locks::Keyed { .. } => COVERED_LEASE,
+            },
+        };
+        let role = |volume| self.core.ended.entry_role(volume);
+        self.core.volumes.try_read(session, read, role).await
+    }
+
+    /// Returns the lock for a hold that no volume lease covers.
+    fn uncovered(&self) -> Lock {
+        let mut lock = self.plain();
+        lock.options.tags.is_for_cache = true;
+        // An owner has to re-enter its other holds, and its other guards can share this one.
+        if Owner::current().is_some() {
+            return lock;
+        }
+        let lease = Some(self.short_lease()).filter(|it| *it != self.entry.session().config.lease);
+        lock.options.lease = lock.options.lease.or(lease);
+        lock.dedicated()
+    }
+
+    fn adopt(&self, guard: Guard) -> Guard {
+        let part = &guard.parts[0];
+        if !part.is_reentry {
+            part.view().ticket().set_role(self.core.ended.entry_role(None));
+        }
+        guard
+    }
+
+    fn guard(&self, hold: OwnedTicket) -> Guard {
+        let options = LockOptions::new(Kind::Read);
+        self.wrap(Acquire::new(&options).part_for(self.entry, Claim::dedicated(hold)))
+    }
+
+    fn wrap(&self, part: GuardPart) -> Guard {
+        let token = part.view().token;
+        Guard::new(smallvec![part], smallvec![self.entry.clone()], token)
+    }
+
+    fn short_lease(&self) -> Duration {
+        self.options.hold_lease(self.entry.session())
+    }
+}
