@@ -33,7 +33,7 @@ const INITIAL_BACKOFF_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for write locks, which keep the lookups of every cache waiting.
 const WRITE_BACKOFF_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// How many write locks are queued for at once, and how long each may take after the previous one.
+/// How many write locks are queued for at once, and how long the first batch waits for each grant.
 const MAX_CONCURRENT_WRITES: usize = 256;
 const CACHE_RELEASE_TIME: Duration = Duration::from_millis(200);
 
@@ -70,10 +70,13 @@ impl Member<'_> {
     }
 }
 
-/// How long a pass waits for one name while it holds others.
-#[derive(Clone, Copy)]
+/// How long an acquire waits while it holds other names. Each time counts from the backend's reply,
+/// and grows whenever it was too short, so that neither distance nor slow holders starve the acquire.
 struct Backoff {
+    /// For the next name in order.
     timeout: Duration,
+    /// For the next grant of a batch, which is out of order.
+    batch_timeout: Duration,
     /// Otherwise it does not wait at all while it has permits, which others could be using.
     keeps_permits: bool,
 }
@@ -138,10 +141,11 @@ async fn run_passes(
     let mut backoff = Backoff {
         // Jitter keeps two deadlocked multi-locks from backing off in step.
         timeout: timeout.mul_f64(1.0 + fastrand::f64() / 4.0),
+        batch_timeout: CACHE_RELEASE_TIME,
         keeps_permits: false,
     };
     loop {
-        match acquire_in_order(partial, members, cutoff, backoff).await? {
+        match acquire_in_order(partial, members, cutoff, &mut backoff).await? {
             Pass::Complete => {
                 let views: Vec<_> = partial.parts.iter().map(|it| it.view().clone()).collect();
                 let views: Vec<_> = views.iter().collect();
@@ -154,10 +158,8 @@ async fn run_passes(
                 sleep(RETRY_DELAY).await;
             }
             Pass::BackedOff { waited } => {
-                backoff = Backoff {
-                    timeout: backoff.timeout.max(waited * 2),
-                    keeps_permits: true,
-                };
+                backoff.timeout = backoff.timeout.max(waited * 2);
+                backoff.keeps_permits = true;
                 partial.clear();
             }
             Pass::TimedOut => return Ok(None),
@@ -193,7 +195,7 @@ async fn acquire_in_order(
     partial: &mut Partial,
     members: &[Member<'_>],
     cutoff: Option<Instant>,
-    backoff: Backoff,
+    backoff: &mut Backoff,
 ) -> Result<Pass, LockError> {
     let deadline = cutoff.unwrap_or_else(Instant::now);
     loop {
@@ -201,7 +203,7 @@ async fn acquire_in_order(
         let is_bulk_write =
             !partial.parts.is_empty() && missing.len() > SEQUENTIAL_NAMES && are_writes(missing);
         if is_bulk_write || partial.parts.len() >= SEQUENTIAL_NAMES {
-            add_available(partial, missing, cutoff).await;
+            add_available(partial, missing, cutoff, backoff).await;
             if partial.parts.len() < members.len() && has_passed(cutoff) {
                 return Ok(Pass::TimedOut);
             }
@@ -221,15 +223,25 @@ async fn acquire_in_order(
                 result => Some(result?),
             }
         } else {
-            timeout(backoff.timeout, partial.hold_during(&mut next))
-                .await
-                .ok()
-                .transpose()?
+            timeout(
+                backoff.timeout + partial.round_trip(),
+                partial.hold_during(&mut next),
+            )
+            .await
+            .ok()
+            .transpose()?
         };
         match in_time {
-            Some(Some(part)) => partial.push(part),
+            Some(Some(part)) => {
+                // The holders of the other names are probably as slow as this one's.
+                if partial.parts.len() > 1 || backoff.keeps_permits {
+                    backoff.batch_timeout = backoff.batch_timeout.max(started.elapsed());
+                }
+                partial.push(part);
+            }
             Some(None) => return Ok(Pass::TimedOut),
             None => {
+                tracing::trace!(has_permits, "a multi-lock backs off");
                 // Keep the queue position: holding nothing, this wait cannot be part of a deadlock.
                 partial.clear();
                 let Some(awaited) = next.await? else {
@@ -239,7 +251,7 @@ async fn acquire_in_order(
                 // The other names are now out of order, so they must not be waited for.
                 let mut others = members.to_vec();
                 others.retain(|other| !Arc::ptr_eq(other.entry, member.entry));
-                add_available(partial, &others, cutoff).await;
+                add_available(partial, &others, cutoff, backoff).await;
                 return Ok(match partial.parts.len() == members.len() {
                     true => Pass::Complete,
                     false => Pass::BackedOff {
@@ -260,28 +272,43 @@ fn are_writes(members: &[Member<'_>]) -> bool {
 }
 
 /// Adds names until one is held or fails. The caller then waits for it, and sees any error.
-async fn add_available(partial: &mut Partial, members: &[Member<'_>], cutoff: Option<Instant>) {
+async fn add_available(
+    partial: &mut Partial,
+    members: &[Member<'_>],
+    cutoff: Option<Instant>,
+    backoff: &mut Backoff,
+) {
     match cutoff {
-        Some(cutoff) if are_writes(members) => add_cached_prefix(partial, members, cutoff).await,
+        Some(cutoff) if are_writes(members) => {
+            add_cached_prefix(partial, members, cutoff, backoff).await;
+        }
         _ => add_free_prefix(partial, members, cutoff).await,
     }
 }
 
 /// A cache releases a key only for a writer that waits, so this queues for many names at once. It
 /// gives up soon, because waiting out of order can be a deadlock.
-async fn add_cached_prefix(partial: &mut Partial, members: &[Member<'_>], cutoff: Instant) {
+async fn add_cached_prefix(
+    partial: &mut Partial,
+    members: &[Member<'_>],
+    cutoff: Instant,
+    backoff: &mut Backoff,
+) {
     for window in members.chunks(MAX_CONCURRENT_WRITES) {
+        tracing::trace!(count = window.len(), "queueing for a batch of write locks");
+        let patience = backoff.batch_timeout + partial.round_trip();
         let mut waits = FuturesUnordered::new();
         for (index, member) in window.iter().enumerate() {
             waits.push(member.provisionally(cutoff).map(move |part| (index, part)));
         }
         let mut parts: Vec<_> = window.iter().map(|_| None).collect();
         while let Ok(Some((index, part))) =
-            partial.hold_during(timeout(CACHE_RELEASE_TIME, waits.next())).await
+            partial.hold_during(timeout(patience, waits.next())).await
         {
             parts[index] = part;
         }
         if !partial.push_prefix(parts) {
+            backoff.batch_timeout *= 2;
             return;
         }
     }

@@ -45,6 +45,13 @@ impl Partial {
         self.parts.push(part);
     }
 
+    /// Returns the time that the request for the latest part took.
+    pub fn round_trip(&self) -> Duration {
+        self.parts
+            .last()
+            .map_or(Duration::ZERO, |part| part.view().ticket().round_trip())
+    }
+
     /// Adds the parts before the first gap, and releases the rest. Returns whether there was no gap.
     pub fn push_prefix(&mut self, parts: Vec<Option<GuardPart>>) -> bool {
         let mut parts = parts.into_iter();
