@@ -2,7 +2,13 @@
 //!
 //! A new entry is on *probation*, in a short queue. If it has had a hit by the time it reaches the
 //! front, it moves to the main queue, where each hit earns it another lap. Otherwise it is evicted,
-//! so one-off keys do not displace popular ones. A key that returns soon skips probation.
+//! so one-off keys do not displace popular ones.
+//!
+//! The queues remember as many evicted keys as the cache has entries. Such a key skips probation if
+//! it returns soon, or for the second time: admitting every late return would cost hits under a
+//! skewed load. It is then *protected* for as many insertions as the cache has entries, because the
+//! laps that idle entries have saved up would otherwise push it out before its first hit. So a loop
+//! over keys that fit has only hits from its fourth round, whatever the cache held before.
 //!
 //! The cache crates that implement this divide the capacity among their shards, and so evict before
 //! the cache is full. Here all keys share the queues, which a hit does not touch.
@@ -17,6 +23,9 @@ use lru::LruCache;
 /// One in this many entries is on probation.
 const PROBATION_SHARE: usize = 20;
 
+/// A key returns *soon* if no more than one in this many entries was inserted since its eviction.
+const SOON_SHARE: u64 = 5;
+
 /// The most laps that an entry can save up.
 const MAX_HITS: u8 = 7;
 
@@ -25,18 +34,34 @@ pub struct Usage {
     key_hash: u64,
     hits: AtomicU8,
     is_on_probation: AtomicBool,
+    /// The key was remembered when this entry was inserted.
+    has_returned: AtomicBool,
     is_removed: AtomicBool,
 }
 
 pub struct Queues<E> {
-    /// Both queues also contain removed entries, which are skipped.
+    /// All queues also contain removed entries, which are skipped.
     probation: VecDeque<Weak<E>>,
+    protected: VecDeque<Protected<E>>,
     main: VecDeque<Weak<E>>,
-    /// The hashes of the keys that skip probation.
-    recent: LruCache<u64, ()>,
+    /// The hashes of the keys that have left the cache.
+    recent: LruCache<u64, Readmission>,
+    /// The clock of the queues. Hits do not advance it.
+    insertions: u64,
     len: usize,
     probation_len: usize,
     capacity: usize,
+}
+
+struct Protected<E> {
+    entry: Weak<E>,
+    inserted_at: u64,
+}
+
+/// When a key that has left the cache skips probation.
+enum Readmission {
+    IfSoon { evicted_at: u64 },
+    Always,
 }
 
 /// What an insertion leaves to be dropped outside every lock.
@@ -62,6 +87,7 @@ impl Usage {
             key_hash,
             hits: AtomicU8::new(0),
             is_on_probation: AtomicBool::new(false),
+            has_returned: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
         }
     }
@@ -79,8 +105,10 @@ impl<E: AsRef<Usage>> Queues<E> {
     pub fn new(capacity: usize) -> Self {
         Self {
             probation: VecDeque::new(),
+            protected: VecDeque::new(),
             main: VecDeque::new(),
-            recent: LruCache::sparse(NonZeroUsize::MIN.saturating_add(capacity / 2)),
+            recent: LruCache::sparse(NonZeroUsize::MIN.saturating_add(capacity)),
+            insertions: 0,
             len: 0,
             probation_len: 0,
             capacity,
@@ -93,18 +121,21 @@ impl<E: AsRef<Usage>> Queues<E> {
 
     pub fn insert(&mut self, entry: &Arc<E>) -> Displaced<E> {
         let usage = usage_of(entry);
-        let is_returning = self.recent.pop(&usage.key_hash).is_some();
+        self.insertions += 1;
+        self.end_protection();
+        let readmission = self.recent.pop(&usage.key_hash);
+        usage.has_returned.store(readmission.is_some(), Relaxed);
         let mut displaced = Displaced::new();
         if self.len >= self.capacity {
             displaced.evicted = self.evict(&mut displaced.others);
         }
-        if self.probation.len() + self.main.len() > 2 * self.len + PROBATION_SHARE {
-            self.probation.retain(|entry| entry.strong_count() > 0);
-            self.main.retain(|entry| entry.strong_count() > 0);
-        }
+        self.compact();
         self.len += 1;
-        if is_returning {
-            self.main.push_back(Arc::downgrade(entry));
+        if readmission.is_some_and(|it| self.skips_probation(it)) {
+            self.protected.push_back(Protected {
+                entry: Arc::downgrade(entry),
+                inserted_at: self.insertions,
+            });
         } else {
             usage.is_on_probation.store(true, Relaxed);
             self.probation_len += 1;
@@ -117,15 +148,51 @@ impl<E: AsRef<Usage>> Queues<E> {
     pub fn remove(&mut self, entry: &Arc<E>) {
         let usage = usage_of(entry);
         if !usage.is_on_probation.load(Relaxed) || usage.hits.load(Relaxed) > 0 {
-            self.recent.put(usage.key_hash, ());
+            self.recent.put(usage.key_hash, Readmission::Always);
         }
         self.forget(usage);
+    }
+
+    fn skips_probation(&self, readmission: Readmission) -> bool {
+        match readmission {
+            Readmission::IfSoon { evicted_at } => {
+                self.insertions - evicted_at <= self.capacity as u64 / SOON_SHARE
+            }
+            Readmission::Always => true,
+        }
+    }
+
+    fn end_protection(&mut self) {
+        while let Some(oldest) = self.protected.front()
+            && self.insertions - oldest.inserted_at > self.capacity as u64
+        {
+            self.unprotect_oldest();
+        }
+    }
+
+    fn unprotect_oldest(&mut self) {
+        if let Some(oldest) = self.protected.pop_front() {
+            self.main.push_back(oldest.entry);
+        }
+    }
+
+    /// Drops the removed entries once they outnumber the others.
+    fn compact(&mut self) {
+        let queued = self.probation.len() + self.protected.len() + self.main.len();
+        if queued > 2 * self.len + PROBATION_SHARE {
+            self.probation.retain(|entry| entry.strong_count() > 0);
+            self.protected.retain(|it| it.entry.strong_count() > 0);
+            self.main.retain(|entry| entry.strong_count() > 0);
+        }
     }
 
     fn evict(&mut self, skipped: &mut Vec<Arc<E>>) -> Option<Arc<E>> {
         // Concurrent hits could otherwise keep every entry forever.
         let mut laps_left = self.len.saturating_mul(MAX_HITS.into());
         loop {
+            if self.main.is_empty() && self.probation_len == 0 {
+                self.unprotect_oldest();
+            }
             let is_on_probation =
                 self.probation_len > (self.capacity - 1) / PROBATION_SHARE || self.main.is_empty();
             let queue = match is_on_probation {
@@ -144,7 +211,7 @@ impl<E: AsRef<Usage>> Queues<E> {
             let hits = usage.hits.load(Relaxed);
             if hits == 0 || laps_left == 0 {
                 if is_on_probation {
-                    self.recent.put(usage.key_hash, ());
+                    self.remember_evicted(usage);
                 }
                 self.forget(usage);
                 return Some(entry);
@@ -157,6 +224,16 @@ impl<E: AsRef<Usage>> Queues<E> {
             }
             self.main.push_back(next);
         }
+    }
+
+    fn remember_evicted(&mut self, usage: &Usage) {
+        let readmission = match usage.has_returned.load(Relaxed) {
+            true => Readmission::Always,
+            false => Readmission::IfSoon {
+                evicted_at: self.insertions,
+            },
+        };
+        self.recent.put(usage.key_hash, readmission);
     }
 
     fn forget(&mut self, usage: &Usage) {
@@ -216,22 +293,76 @@ mod tests {
         }
     }
 
-    /// moka reaches 73.1%, and always keeping the most popular keys would reach 75.6%.
-    #[test]
-    fn hit_ratio_under_zipf_exceeds_that_of_moka() {
+    /// Draws from 10,000 keys with the exponent 0.99, as `benches/compare` does.
+    fn zipf(one_off_percent: u8) -> impl Iterator<Item = u64> {
         let mut total = 0.0;
         let mut add = |rank| {
             total += f64::from(rank).powf(-0.99);
             total
         };
         let cumulative: Vec<_> = (1..=10_000).map(&mut add).collect();
-        let (mut random, mut cache) = (fastrand::Rng::with_seed(1), Model::new(1000));
-        let lookups = (0..300_000).map(|_| {
+        let mut random = fastrand::Rng::with_seed(1);
+        (10_000..).map(move |one_off| {
             let point = random.f64() * total;
-            cache.look_up(cumulative.partition_point(|sum| *sum < point) as u64)
-        });
-        let hits = lookups.collect::<Vec<_>>()[50_000..].iter().filter(|it| **it).count();
-        assert!(hits > 250_000 * 731 / 1000, "{hits} hits");
+            match random.u8(..100) < one_off_percent {
+                true => one_off,
+                false => cumulative.partition_point(|sum| *sum < point) as u64,
+            }
+        })
+    }
+
+    /// moka reaches 73.1% and 57.1%. Always keeping the most popular keys would reach 75.6%.
+    #[test]
+    fn hit_ratios_under_zipf_are_those_of_the_manual() {
+        for (one_off_percent, permille) in [(0, 736), (20, 589)] {
+            let mut cache = Model::new(1000);
+            let hits =
+                zipf(one_off_percent).take(500_000).filter(|key| cache.look_up(*key)).count();
+            assert!(hits >= 500 * permille, "{hits} hits");
+        }
+    }
+
+    /// What a cache may have served before its working set shifts.
+    fn histories(capacity: u64) -> [Vec<u64>; 5] {
+        [
+            (0..capacity * 4 / 5).collect(),
+            (0..5 * capacity).collect(),
+            (0..9).flat_map(|_| 0..capacity).collect(),
+            zipf(0).take(10 * capacity as usize).collect(),
+            zipf(20).take(10 * capacity as usize).collect(),
+        ]
+    }
+
+    const LOOP_START: u64 = 1 << 32;
+
+    #[test]
+    fn loop_that_fits_has_only_hits_from_its_fourth_round() {
+        for capacity in [1, 2, 3, 20, 21, 100] {
+            for (index, history) in histories(capacity).iter().enumerate() {
+                for size in 1..=capacity {
+                    let mut cache = Model::new(capacity as usize);
+                    history.iter().for_each(|key| _ = cache.look_up(*key));
+                    let round = |_| (0..size).filter(|n| !cache.look_up(LOOP_START + n)).count();
+                    let loads = [1, 2, 3, 4].map(round);
+                    assert_eq!(
+                        loads[3], 0,
+                        "{size} of {capacity}, history {index}: {loads:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn loop_is_admitted_beside_popular_keys() {
+        for history in histories(200) {
+            let mut cache = Model::new(200);
+            history.iter().for_each(|key| _ = cache.look_up(*key));
+            let keys = || (0..160).flat_map(|n| [n % 40, LOOP_START + n]);
+            let loads =
+                [1, 2, 3, 4, 5, 6].map(|_| keys().filter(|key| !cache.look_up(*key)).count());
+            assert_eq!(loads[5], 0, "{loads:?}");
+        }
     }
 
     #[test]
