@@ -2,11 +2,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::retries::MAX_BACKOFF;
 use super::*;
-use crate::engine::SessionConfig;
+use crate::engine::{EndedEntries, SessionConfig};
 use crate::engine::session::renewal::apply_renewal;
-use crate::protocol::{Backend, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request};
+use crate::engine::session::retry::RETRY_DELAY;
+use crate::protocol::{
+    Backend, BackendError, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request, Result,
+};
 
 /// Delays the first release, as a reconnect does, so that a second one overtakes it.
 #[derive(Default)]
@@ -14,7 +19,8 @@ struct Reordering {
     has_delayed: AtomicBool,
 }
 
-/// Fails every request at once until the outage ends.
+/// Fails every request at once until the outage ends. The names `dead`, `hung` and `refused` are on
+/// shards that never recover.
 struct Outage {
     ends_at: Instant,
     failed: AtomicUsize,
@@ -33,13 +39,20 @@ impl Backend for Outage {
         CAPABILITIES
     }
 
-    async fn call(&self, _: Operation, _: &Request) -> Result<Reply> {
-        if Instant::now() >= self.ends_at {
-            self.released.fetch_add(1, Relaxed);
-            return Ok(Reply::Released);
+    async fn call(&self, _: Operation, request: &Request) -> Result<Reply> {
+        let mut error = BackendError::transient("connection refused");
+        match &*request.lock {
+            "dead" => {}
+            "hung" => sleep(LEASE / 4).await,
+            "refused" => error = BackendError::permanent("no permission"),
+            _ if Instant::now() < self.ends_at => {}
+            _ => {
+                self.released.fetch_add(1, Relaxed);
+                return Ok(Reply::Released);
+            }
         }
         self.failed.fetch_add(1, Relaxed);
-        Err(BackendError::transient("connection refused"))
+        Err(error)
     }
 
     async fn inspect(&self, _: &str) -> Result<Vec<LockInfo>> {
@@ -82,7 +95,24 @@ fn start_session(backend: Arc<dyn Backend>) -> Arc<Session> {
 }
 
 fn register(session: &Session) -> Arc<Ticket> {
-    session.register("a".into(), Kind::Read, 1, None, LEASE, &Default::default())
+    register_named(session, "a")
+}
+
+fn register_named(session: &Session, name: &str) -> Arc<Ticket> {
+    session.register(name.into(), Kind::Read, 1, None, LEASE, &Default::default())
+}
+
+fn register_entry(session: &Session, volume: &Arc<Ticket>) -> Arc<Ticket> {
+    let entry = session.register(
+        "a".into(),
+        Kind::Read,
+        1,
+        None,
+        20 * LEASE,
+        &Default::default(),
+    );
+    entry.set_role(Arc::<EndedEntries>::default().entry_role(Some(volume.clone())));
+    entry
 }
 
 fn start_outage(duration: Duration) -> Arc<Outage> {
@@ -109,19 +139,86 @@ async fn many_releases_back_off_until_the_outage_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn release_does_not_depend_on_probes_that_are_no_longer_polled() {
+async fn releases_continue_when_they_are_no_longer_polled() {
     let outage = start_outage(Duration::from_secs(20));
     let session = start_session(outage.clone());
-    let mut probes = join_all((0..MAX_PROBES).map(|_| release(&session, &register(&session))));
-    assert!(timeout(4 * RETRY_DELAY, &mut probes).await.is_err());
-    assert_eq!(session.releases.probes.available_permits(), 0);
+    let mut parked = join_all((0..100).map(|_| release(&session, &register(&session))));
+    assert!(timeout(4 * RETRY_DELAY, &mut parked).await.is_err());
 
     assert_eq!(release(&session, &register(&session)).await, Ok(()));
     let delay = outage.ends_at.elapsed();
     assert!(
-        Instant::now() >= outage.ends_at && delay <= MAX_BACKOFF,
+        Instant::now() >= outage.ends_at && delay <= 2 * RETRY_DELAY,
         "{delay:?}"
     );
+    sleep(2 * RETRY_DELAY).await;
+    assert_eq!(outage.released.load(Relaxed), 101);
+    assert!(!session.registry.any(|_| true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_does_not_wait_for_those_of_a_failed_shard() {
+    for shard in ["dead", "hung"] {
+        let outage = start_outage(LEASE / 2);
+        let session = start_session(outage.clone());
+        (0..1000).for_each(|_| drop(release(&session, &register_named(&session, shard))));
+        assert_eq!(release(&session, &register(&session)).await, Ok(()));
+        assert_eq!(outage.released.load(Relaxed), 1);
+        assert!(outage.ends_at.elapsed() <= MAX_BACKOFF + RETRY_DELAY);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_is_given_up_when_the_lease_ends() {
+    let (outage, started) = (start_outage(2 * LEASE), Instant::now());
+    let session = start_session(outage.clone());
+    join_all((0..100).map(|_| release(&session, &register(&session)))).await;
+    assert!((LEASE..=LEASE + RETRY_DELAY).contains(&started.elapsed()));
+    assert!(!session.registry.any(|_| true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_release_is_repeated_slowly_and_only_if_the_hold_was_used() {
+    let outage = start_outage(Duration::ZERO);
+    let session = start_session(outage.clone());
+    assert_eq!(
+        release(&session, &register_named(&session, "refused")).await,
+        Ok(())
+    );
+    assert_eq!(outage.failed.swap(0, Relaxed), 1);
+
+    let used = register_named(&session, "refused");
+    used.issue_token(1);
+    assert_eq!(release(&session, &used).await, Ok(()));
+    let requests = outage.failed.load(Relaxed);
+    assert!((10..20).contains(&requests), "{requests} requests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_are_orphans_at_once_and_released_after_a_long_outage() {
+    let outage = start_outage(2 * LEASE);
+    let session = start_session(outage.clone());
+    let volume = register(&session);
+    join_all((0..1000).map(|_| release(&session, &register_entry(&session, &volume)))).await;
+    assert!(!session.registry.any(Ticket::is_release_sent));
+
+    sleep(2 * LEASE + 3 * RETRY_DELAY).await;
+    assert_eq!(outage.released.load(Relaxed), 1000);
+    let requests = outage.failed.load(Relaxed);
+    assert!(requests <= 15 * 1000, "{requests} requests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_do_not_keep_a_dropped_session_alive() {
+    let outage = start_outage(2 * LEASE);
+    let session = start_session(outage.clone());
+    let volume = register(&session);
+    session.registry.unregister(&volume);
+    release(&session, &register_entry(&session, &volume));
+    sleep(LEASE).await;
+    drop(session);
+    sleep(RETRY_DELAY).await;
+    assert_eq!(Arc::strong_count(&outage), 1);
 }
 
 #[tokio::test(start_paused = true)]
