@@ -10,6 +10,7 @@
 //! its own, so it may import only `protocol`, `sync`, `clock` and `error`.
 
 mod acquire;
+mod backlog;
 mod hold;
 mod inspect;
 mod member;
