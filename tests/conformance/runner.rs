@@ -29,19 +29,43 @@ pub enum Setup {
     RedissonCluster,
 }
 
+/// What a case may need, and a backend may lack. The matrix states both rather than asking the
+/// library, so that a backend cannot lose a feature unnoticed.
+#[derive(PartialEq, Debug)]
+pub enum Feature {
+    /// Caches, cached values and `keep_free`.
+    Caching,
+    FairRwLocks,
+    FencedDelete,
+    /// Also elections and slots, which are built on them.
+    FencedValues,
+    /// `keep_for`.
+    KeptHolds,
+    /// A plain lock and a read/write lock on one name.
+    MixedKinds,
+    PerLockLeases,
+    /// Several holds of one owner, as for a downgrade or for re-entry from another client.
+    RemoteReentry,
+    /// Resizing and pausing a semaphore.
+    Resize,
+    /// Semaphores with several holders.
+    Semaphores,
+    /// `detach` and `release_permits`.
+    Transfer,
+}
+
 /// Runs cases on one backend.
 pub struct Runner {
     setup: Setup,
-    /// The cases that must fail with a `Refused` error.
-    unsupported: &'static [&'static str],
+    lacks: &'static [Feature],
     shared_server: Mutex<Weak<Deployment>>,
 }
 
 impl Runner {
-    pub const fn new(setup: Setup, unsupported: &'static [&'static str]) -> Self {
+    pub const fn new(setup: Setup, lacks: &'static [Feature]) -> Self {
         Self {
             setup,
-            unsupported,
+            lacks,
             shared_server: Mutex::new(Weak::new()),
         }
     }
@@ -51,7 +75,12 @@ impl Runner {
     }
 
     /// Runs one case on a new runtime. `name` serves as a namespace, so it must be unique.
-    pub fn run(&self, name: &str, case: impl AsyncFnOnce(&Backend) -> Result) -> Result {
+    pub fn run(
+        &self,
+        name: &str,
+        needs: &[Feature],
+        case: impl AsyncFnOnce(&Backend) -> Result,
+    ) -> Result {
         let backend = match self.setup {
             Setup::Memory => Backend::memory(),
             Setup::Redis => Backend::redis(),
@@ -74,16 +103,19 @@ impl Runner {
             _ => Builder::new_multi_thread().enable_all().worker_threads(2).build()?,
         };
         let outcome = runtime.block_on(case(&backend));
-        if self.unsupported.contains(&name) {
-            assert_refused(outcome);
+        if let Some(missing) = needs.iter().find(|feature| self.lacks.contains(feature)) {
+            assert_refused(outcome, missing);
             return Ok(());
         }
         outcome
     }
 }
 
-fn assert_refused(outcome: Result) {
-    let error = outcome.expect_err("the case is listed as unsupported, but it passed");
+fn assert_refused(outcome: Result, missing: &Feature) {
+    let Err(error) = outcome else {
+        panic!("the case passed, although it needs {missing:?} and the backend lacks that");
+    };
+    println!("refused for lack of {missing:?}: {error}");
     let is_refused = matches!(error.downcast_ref(), Some(LockError::Refused(_)))
         || matches!(error.downcast_ref(), Some(ConnectError::Refused(_)));
     assert!(is_refused, "expected a refusal, got {error:?}");
@@ -91,16 +123,12 @@ fn assert_refused(outcome: Result) {
 
 /// Declares a module that runs every case on one backend. `$attribute` applies to each test.
 macro_rules! backend {
-    (#[$attribute:meta] $name:ident, $setup:expr $(, unsupported: [$($module:ident::$case:ident),* $(,)?])?) => {
+    (#[$attribute:meta] $name:ident, $setup:expr $(, lacks: [$($feature:ident,)*])?) => {
         mod $name {
             use super::*;
             use crate::runner::Runner;
 
-            static RUNNER: Runner = {
-                // Naming a case that does not exist is a compile error.
-                $($(let _ = crate::$module::$case;)*)?
-                Runner::new($setup, &[$($(stringify!($case)),*)?])
-            };
+            static RUNNER: Runner = Runner::new($setup, &[$($(crate::runner::Feature::$feature),*)?]);
 
             all_cases!($attribute);
         }
@@ -109,12 +137,13 @@ macro_rules! backend {
 
 /// Declares a test for each case, using the enclosing backend's `RUNNER`.
 macro_rules! case_tests {
-    (#[$attribute:meta] $($module:ident: [$($case:ident,)*],)*) => {
+    (#[$attribute:meta] $($module:ident: [$($case:ident $(: $need:ident $(+ $more:ident)*)?,)*],)*) => {
         $(mod $module {
             $(#[test]
             #[$attribute]
             fn $case() -> crate::Result {
-                super::RUNNER.run(stringify!($case), crate::$module::$case)
+                let needs = [$(crate::runner::Feature::$need $(, crate::runner::Feature::$more)*)?];
+                super::RUNNER.run(stringify!($case), &needs, crate::$module::$case)
             })*
         })*
     };
