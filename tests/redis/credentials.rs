@@ -114,13 +114,28 @@ async fn errors_name_the_provider_rather_than_the_url() {
 #[ignore = "needs Redis"]
 fn exit_uses_the_latest_credentials() -> Result {
     let server = Server::start();
-    add_user(&server, "shop", PASSWORD);
+    add_user(&server, "first", "sesame-first");
+    add_user(&server, "second", "sesame-second");
+    let first = Credentials::new("sesame-first").user("first");
+    let is_rotated = Arc::<AtomicBool>::default();
+    let state = is_rotated.clone();
+    let provider = move || {
+        let credentials = match state.load(SeqCst) {
+            false => first.clone().expires_in(2 * SECOND),
+            true => Credentials::new("sesame-second").user("second"),
+        };
+        async move { anyhow::Ok(credentials) }
+    };
     Runtime::new()?.block_on(async {
-        let provider = || async { anyhow::Ok(Credentials::new(PASSWORD).user("shop")) };
         let connect = Client::connect(server.url()).lease(600 * SECOND);
         let client = connect.credentials(provider).await?;
         let guard = client.lock("a").await?;
         tokio::spawn(guard.run(std::future::pending::<()>()));
+
+        is_rotated.store(true, SeqCst);
+        let is_second = || logins(&server).iter().any(|(_, user)| user == "second");
+        eventually("the new login", is_second).await;
+        server.connection().ok(&["ACL", "DELUSER", "first"]);
         tokio::time::sleep(1100 * MILLI).await; // the provider's result is reused for a second
         anyhow::Ok(())
     })?;
