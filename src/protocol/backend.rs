@@ -115,6 +115,12 @@ pub trait Backend: Send + Sync + 'static {
         true
     }
 
+    /// Returns whether the client has used most of the room that the backend has for its tickets.
+    /// Caches then stop growing, which leaves the rest to locks.
+    fn is_crowded(&self) -> bool {
+        false
+    }
+
     fn ticket_alphabet(&self) -> TicketAlphabet {
         TicketAlphabet::Base64
     }

@@ -131,6 +131,10 @@ impl Backend for EphemeralBackend {
         !self.closer.signal().is_closed()
     }
 
+    fn is_crowded(&self) -> bool {
+        self.operations.registry.is_crowded()
+    }
+
     fn close(&self) {
         // A hold that was not released may guard work that is still running.
         let session_end = if self.operations.registry.has_active_nodes() {

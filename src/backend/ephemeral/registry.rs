@@ -29,6 +29,8 @@ const PATH_OVERHEAD_BYTES: usize = 15;
 pub struct Registry {
     /// One permit per byte. See `Coordinator::path_budget`.
     path_budget: Arc<Semaphore>,
+    /// The part of the budget that caches leave to locks.
+    reserved_bytes: usize,
     by_ticket: Mutex<HashMap<Arc<str>, OwnNode>>,
     expiry: Arc<Notify>,
     /// The client's runtime. A caller's runtime may shut down before the hold ends.
@@ -127,6 +129,7 @@ impl Registry {
         let path_budget = path_budget.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         Self {
             path_budget: Arc::new(Semaphore::new(path_budget)),
+            reserved_bytes: path_budget / 4,
             by_ticket: Mutex::default(),
             expiry: Arc::default(),
             runtime,
@@ -136,6 +139,10 @@ impl Registry {
 
     pub fn state(&self, ticket: &str) -> Option<NodeState> {
         Some(self.by_ticket.lock_unpoisoned().get(ticket)?.state)
+    }
+
+    pub fn is_crowded(&self) -> bool {
+        self.path_budget.available_permits() < self.reserved_bytes
     }
 
     /// Returns whether any ticket has a node and has not been released.

@@ -170,6 +170,14 @@ impl<T> Core<T> {
     ) -> bool {
         // An entry that has ended must not cost a valid one its place.
         self.sweep();
+        // The new entry's hold is already on the backend, so an old one has to make up for it.
+        let is_cacheable = loaded.value.is_some() && protection.is_some();
+        if is_cacheable
+            && self.locks.session().backend.is_crowded()
+            && self.store.shrink().evicted.is_some()
+        {
+            self.metrics.removed(Removal::Evicted);
+        }
         let (mut ticket, mut displaced) = (None, Displaced::new());
         let is_shared = leader.close_with_value(|| {
             if let Some(value) = &loaded.value

@@ -153,6 +153,13 @@ impl<E: AsRef<Usage>> Queues<E> {
         self.forget(usage);
     }
 
+    /// Evicts an entry although the cache is not full.
+    pub fn shrink(&mut self) -> Displaced<E> {
+        let mut displaced = Displaced::new();
+        displaced.evicted = self.evict(&mut displaced.others);
+        displaced
+    }
+
     fn skips_probation(&self, readmission: Readmission) -> bool {
         match readmission {
             Readmission::IfSoon { evicted_at } => {

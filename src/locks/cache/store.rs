@@ -111,6 +111,16 @@ impl<T> Store<T> {
         displaced
     }
 
+    /// Evicts an entry although the store is not full.
+    pub fn shrink(&self) -> Displaced<Entry<T>> {
+        let mut queues = self.queues.lock_unpoisoned();
+        let displaced = queues.shrink();
+        if let Some(evicted) = &displaced.evicted {
+            self.shard(evicted.key()).write().remove(evicted.key());
+        }
+        displaced
+    }
+
     pub fn remove_if(
         &self,
         key: &str,

@@ -79,6 +79,26 @@ async fn server_restarts_after_the_fullest_session_expires() -> Result {
     Ok(client.lock("a").await?.unlock().await?)
 }
 
+/// The limit leaves room for a few dozen nodes.
+#[tokio::test]
+#[ignore = "needs ZooKeeper"]
+async fn cache_evicts_before_it_fills_the_session() -> Result {
+    let server = Service::zookeeper();
+    let client = Client::connect(format!("{}?jute_maxbuffer=8192", server.url())).await?;
+    let cache = client.cache("c", 10_000);
+    for key in 0..200 {
+        cache.get(&key.to_string(), async { anyhow::Ok(key) }).await?;
+    }
+    assert!(
+        (20..150).contains(&cache.entry_count()),
+        "{}",
+        cache.entry_count()
+    );
+    assert_eq!(cache.get_if_cached("199").as_deref(), Some(&199));
+    let _guard = client.lock_all(["a", "b", "c"]).await?;
+    Ok(())
+}
+
 /// A server that is behind the client disconnects it instead of reporting its session as expired.
 #[tokio::test]
 #[ignore = "needs ZooKeeper"]

@@ -6,9 +6,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::retries::MAX_BACKOFF;
 use super::*;
-use crate::engine::{EndedEntries, SessionConfig};
 use crate::engine::session::renewal::apply_renewal;
 use crate::engine::session::retry::RETRY_DELAY;
+use crate::engine::{EndedEntries, SessionConfig};
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Grant, Kind, LockInfo, Request, Result,
 };
