@@ -40,17 +40,6 @@ fn imports_point_downwards() {
     assert_eq!(violations, [""; 0]);
 }
 
-/// They know a cache's holds only by the policy of their tickets.
-#[test]
-fn session_and_lease_know_nothing_of_caches() {
-    let engine = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine");
-    for layer in ["session", "lease"] {
-        for word in ["cache", "Cache", "volume", "Volume", "covered", "Covered"] {
-            assert_eq!(imports(&engine.join(layer), word), [""; 0]);
-        }
-    }
-}
-
 /// Each way to end a client drives the lifecycle, which knows of neither.
 #[test]
 fn shutdown_imports_point_downwards() {

@@ -65,12 +65,6 @@ macro_rules! all_cases {
                 blocked_runtime_keeps_locks_only_for_blocking_work,
                 max_hold_ends_a_job_that_blocks_its_worker,
             ],
-            stuck_parties: [
-                writes_that_look_up_each_others_keys_end: Caching,
-                parked_lookup_blocks_neither_lookups_nor_writers: Caching,
-                write_that_outlasts_close_is_not_revoked,
-                escaped_reader_is_lost_before_a_writer_starts: Caching,
-            ],
             keep_for: [
                 kept_lock_is_held_until_it_expires: KeptHolds,
                 keeping_a_read_does_not_affect_other_readers: KeptHolds,
@@ -93,7 +87,7 @@ macro_rules! all_cases {
                 readers_do_not_starve_a_writer,
                 readers_are_batched_between_writers,
             ],
-            cached: [
+            cache_single: [
                 value_is_never_stale: Caching,
                 changed_misses_no_write: Caching,
                 changed_compares_with_the_given_value: Caching,
@@ -147,26 +141,40 @@ macro_rules! all_cases {
                 blocking_work_outlives_its_caller,
                 work_composes_with_keep_for: KeptHolds,
             ],
+            cache_dead_readers: [
+                lookups_go_on_while_a_write_waits_for_a_dead_reader: Caching,
+                entries_outlast_a_pause_unless_they_are_written: Caching + PerLockLeases,
+                crashed_reader_blocks_writers_for_one_lease: Caching + PerLockLeases,
+            ],
+            cache_deadlocks: [
+                writes_that_look_up_each_others_keys_end: Caching,
+            ],
+            cache_entries: [
+                escaped_reader_is_lost_before_a_writer_starts: Caching,
+                write_invalidates_one_key: Caching,
+                eviction_releases_the_read_lock: Caching,
+                idle_cache_gives_way_to_an_upgrade: Caching + RemoteReentry,
+                live_reader_keeps_its_entries_beyond_one_lease: Caching + PerLockLeases,
+            ],
+            cache_loads: [
+                concurrent_callers_share_one_load: Caching,
+                next_caller_replaces_a_failed_load: Caching,
+            ],
+            cache_writers: [
+                parked_lookup_blocks_neither_lookups_nor_writers: Caching,
+            ],
+            close: [
+                write_that_outlasts_close_is_not_revoked,
+            ],
+            to_completion: [
+                cancelled_write_leaves_no_stale_value: Caching,
+            ],
             cache_pages: [
                 page_loads_only_its_missing_keys: Caching,
                 page_shares_loads_with_single_lookups: Caching,
                 page_holds_nothing_while_it_waits: Caching,
                 clearing_reaches_every_cache_of_that_name: Caching,
                 load_during_a_clearing_finishes_but_is_not_used_again: Caching,
-            ],
-            dead_readers: [
-                lookups_go_on_while_a_write_waits_for_a_dead_reader: Caching,
-                entries_outlast_a_pause_unless_they_are_written: Caching + PerLockLeases,
-            ],
-            keyed_cache: [
-                write_invalidates_one_key: Caching,
-                eviction_releases_the_read_lock: Caching,
-                concurrent_callers_share_one_load: Caching,
-                next_caller_replaces_a_failed_load: Caching,
-                idle_cache_gives_way_to_an_upgrade: Caching + RemoteReentry,
-                crashed_reader_blocks_writers_for_one_lease: Caching + PerLockLeases,
-                live_reader_keeps_its_entries_beyond_one_lease: Caching + PerLockLeases,
-                cancelled_write_leaves_no_stale_value: Caching,
             ],
             election: [
                 observers_follow_the_leader: FencedValues,

@@ -8,6 +8,7 @@ use lockwright::{Cache, Cached, Client};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use crate::cache_support::{load_of, try_get};
 use crate::harness::Backend;
 use crate::support::time::with_timeout;
 use crate::{MILLI, Result, SECOND};
@@ -34,8 +35,8 @@ impl Frozen {
                 if let Some(lease) = lease {
                     cache = cache.lease(lease);
                 }
-                get(&cache, "a", 1).await?;
-                get(&cache, "b", 1).await?;
+                try_get(&cache, "a", 1).await?;
+                try_get(&cache, "b", 1).await?;
                 _single.get(ready(anyhow::Ok(1))).await?;
                 anyhow::Ok(Self {
                     cache,
@@ -52,10 +53,6 @@ impl Frozen {
     }
 }
 
-async fn get(cache: &Cache<u32>, key: &str, value: u32) -> Result<u32> {
-    Ok(*cache.get(key, ready(anyhow::Ok(value))).await?)
-}
-
 pub async fn lookups_go_on_while_a_write_waits_for_a_dead_reader(backend: &Backend) -> Result {
     // Long enough that no lease ends during the test. The other backends have the client's 30 s.
     let probe = backend.client().await;
@@ -69,11 +66,11 @@ pub async fn lookups_go_on_while_a_write_waits_for_a_dead_reader(backend: &Backe
         ("a", writes.write("a")),
         ("0", writes.write_all(["0", "b"])),
     ] {
-        get(&cache, key, 1).await?;
+        try_get(&cache, key, 1).await?;
         let write = tokio::spawn(lock.lock());
         // The entry is dropped when the writer queues, and cached again once it has stepped aside.
         with_timeout("a reload", async {
-            while get(&cache, key, 2).await? == 1 {
+            while try_get(&cache, key, 2).await? == 1 {
                 sleep(10 * MILLI).await;
             }
             anyhow::Ok(())
@@ -97,9 +94,54 @@ pub async fn entries_outlast_a_pause_unless_they_are_written(backend: &Backend) 
     frozen.resume.send(())?;
     // On a thread of its own, because the frozen client does not use this runtime's clock.
     let cache = frozen.cache.clone();
-    let lookups =
-        async move { anyhow::Ok([get(&cache, "a", 2).await?, get(&cache, "b", 2).await?]) };
+    let lookups = async move {
+        anyhow::Ok([
+            try_get(&cache, "a", 2).await?,
+            try_get(&cache, "b", 2).await?,
+        ])
+    };
     let values = tokio::task::spawn_blocking(|| lockwright::block_on(lookups)).await??;
     assert_eq!(values, [2, 1]);
     Ok(())
+}
+
+/// The entries' own leases last ten minutes, far longer than the test waits.
+pub async fn crashed_reader_blocks_writers_for_one_lease(backend: &Backend) -> Result {
+    let url = backend.url();
+    let ((filled, has_filled), (_exit, must_exit)) = (oneshot::channel(), oneshot::channel::<()>());
+    std::thread::spawn(move || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().unwrap();
+        let cache = runtime.block_on(async {
+            let cache = Client::connect(url).await?.cache("c", 8).lease(3 * SECOND);
+            for key in ["a", "b", "c", "d", "*"] {
+                cache.get(key, load_of(1)).await?;
+            }
+            anyhow::Ok(cache)
+        });
+        // Nothing runs the client's tasks from here on.
+        let _ = filled.send(cache);
+        let _ = must_exit.blocking_recv();
+    });
+    let _frozen = has_filled.await??;
+
+    let writer = backend.client().await;
+    let cache = writer.cache::<u32>("c", 8);
+    let left = writer.inspect("c:a").await?[0].holders[0].left;
+    assert!(left > Some(300 * SECOND), "{left:?}");
+    for lock in [
+        cache.write("*"),
+        writer.lock("c:a"),
+        cache.write_all(["b", "c"]),
+    ] {
+        with_timeout("the lock", lock.lock()).await?.unlock().await?;
+    }
+    // A writer that never waits still clears the way for its retry.
+    with_timeout("a successful retry", async {
+        while cache.write("d").try_lock().await?.is_none() {
+            sleep(100 * MILLI).await;
+        }
+        anyhow::Ok(())
+    })
+    .await
 }
