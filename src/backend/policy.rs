@@ -245,6 +245,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn leases_of_a_cache_change_no_timeout() {
+        let policy = ConnectionPolicy::for_lease(Duration::from_secs(30));
+        for (lock, ticket) in [
+            ("lockwright:volume:b:1", "b:1"),
+            ("lockwright:cache:0:c", "b:2"),
+            ("c:a", "b:3.c"),
+        ] {
+            let request = Request {
+                lease: Duration::from_secs(6),
+                ..Request::for_ticket(lock, ticket)
+            };
+            policy.observe(Operation::Acquire, &request);
+        }
+        assert_eq!(policy.response_timeout(), Duration::from_secs(5));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_short_lease_leaves_time_for_a_slow_link() {
         let seconds = Duration::from_secs;
         let policy = ConnectionPolicy::for_lease(seconds(30));

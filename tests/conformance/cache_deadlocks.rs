@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
-use lockwright::{Cache, Client, LoadError, LockError, Owner};
+use lockwright::{Cache, Client, LoadError, Lock, LockError, Owner};
 use tokio::sync::Barrier;
 use tokio::time::sleep;
 
@@ -29,7 +29,7 @@ pub async fn writes_that_look_up_each_others_keys_end(backend: &Backend) -> Resu
     });
     let results = with_timeout_after("the writes", 6 * SECOND, join_all(writes)).await;
     let errors: Vec<_> = results.into_iter().filter_map(|it| it.err()).collect();
-    assert!(!errors.is_empty(), "no load may run during a write");
+    assert_eq!(errors.len(), 1, "{errors:?}");
     for error in errors {
         assert!(
             matches!(error.downcast_ref(), Some(LockError::TimedOut { .. })),
@@ -123,10 +123,9 @@ async fn load_gives_way_to_a_writer_that_it_waits_for() -> Result {
     };
     let user = other.rw_lock("c:user").write().await?;
     let write = user.with(|_| sleep(SECOND).then(|()| other.lock("c:page").with(|_| async {})));
-    let (read, write) = with_timeout("the lookups", async {
-        tokio::join!(cache.get_with("page", page), write)
-    })
-    .await;
+    let ((read, write), waited) =
+        timed(async { tokio::join!(cache.get_with("page", page), write) }).await;
+    assert!((30..=32).contains(&waited), "{waited} s");
     write??;
     assert!(
         matches!(read, Err(LoadError::Lock(LockError::TimedOut { lock, .. })) if lock == "c:user")
@@ -185,5 +184,28 @@ async fn caller_whose_lock_is_awaited_does_not_wait_long_for_a_load() -> Result 
     let (followed, waited) = followed?;
     assert_eq!((*loaded?, *followed?), (1, 2));
     assert!((5..=6).contains(&waited), "{waited} s");
+    Ok(())
+}
+
+/// Others wait for the lock of each lookup's caller, but the writer in its way needs none of them.
+#[tokio::test(start_paused = true)]
+async fn lookup_waits_for_a_slow_write_if_there_is_no_cycle() -> Result {
+    let (cache, client, other) = setup(8).await;
+    let write = other.rw_lock("c:a").write().await?.run(sleep(20 * SECOND));
+    let callers = [
+        (client.semaphore("pool", 1).fair(), "a"),
+        (client.fair_lock("jobs"), "a"),
+        (cache.write("b"), "a"),
+        (cache.write("c"), "b"),
+    ];
+    let job = |(lock, key): &(Lock, &'static str)| {
+        let (cache, key) = (&cache, *key);
+        lock.with(move |_| get(cache, key, 1, MILLI))
+    };
+    let (results, _) = tokio::join!(join_all(callers.iter().chain(&callers).map(job)), write);
+    assert!(
+        results.iter().all(|it| matches!(it, Ok(Ok(_)))),
+        "{results:?}"
+    );
     Ok(())
 }

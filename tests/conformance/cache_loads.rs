@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
-use lockwright::{LoadError, LockError};
+use lockwright::{LoadError, LockError, Owner};
 use tokio::time::{sleep, timeout};
 
 use crate::cache_support::{Counter, get, get_or, is_timeout, load_of, setup, timed};
@@ -156,7 +156,7 @@ async fn lookup_errors_name_their_lock_and_show_their_causes() -> Result {
 
 #[tokio::test(start_paused = true)]
 async fn hung_load_is_replaced() -> Result {
-    for (read_through_after, expected) in [(Some(200 * MILLI), 1), (None, 120)] {
+    for (read_through_after, expected) in [(Some(200 * MILLI), 1), (None, 60)] {
         let (cache, ..) = setup(100).await;
         assert!(timeout(MILLI, get(&cache, "a", 1, 9 * HOUR)).await.is_err());
         let later =
@@ -199,5 +199,75 @@ async fn load_does_not_stay_inside_the_lock_of_a_caller_that_gave_up() -> Result
     };
     ledger.with(work).await?;
     assert_eq!(loads.get(), 0);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_that_outlasts_the_deadline_fails_no_caller() {
+    let (cache, ..) = setup(8).await;
+    let values = join_all((0..5).map(|_| get(&cache, "a", 1, 150 * SECOND))).await;
+    assert!(values.iter().all(|value| value.is_ok()), "{values:?}");
+}
+
+/// Each load is cancelled for a writer, and its callers start over.
+#[tokio::test(start_paused = true)]
+async fn deadline_is_never_reset() {
+    let (cache, _, other) = setup(8).await;
+    tokio::spawn(async move {
+        loop {
+            sleep(SECOND).await;
+            drop(other.rw_lock("c:a").write().await);
+        }
+    });
+    let lookups = join_all((0..20).map(|_| timed(get(&cache, "a", 1, 50 * SECOND)))).await;
+    assert!(lookups.iter().all(|(result, _)| is_timeout(result)));
+    // One caller may have started a load of its own by then.
+    let late = lookups.iter().filter(|(_, waited)| *waited > 120).count();
+    assert!(late <= 1, "{lookups:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_cannot_share_an_error_do_not_load_one_at_a_time() {
+    let (cache, ..) = setup(8).await;
+    let fail = || sleep(SECOND).map(|()| Err::<u32, _>(anyhow::anyhow!("down")));
+    let (results, waited) = timed(join_all((0..50).map(|_| cache.get("a", fail())))).await;
+    assert!(results.iter().all(|result| result.is_err()));
+    assert_eq!(waited, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_outlasts_its_volume_lease_unless_the_key_is_written() -> Result {
+    for is_written in [false, true] {
+        let (cache, client, other) = setup(8).await;
+        let (single, faults) = (client.rw_lock("c:a").cached(), client.faults()?);
+        let load = || sleep(12 * SECOND).map(|()| Ok::<_, LockError>(1));
+        let outage = async {
+            sleep(SECOND).await;
+            faults.start_outage();
+            let write = other.rw_lock("c:a").write();
+            let write = async {
+                if is_written {
+                    write.await.is_ok()
+                } else {
+                    true
+                }
+            };
+            assert!(tokio::join!(write, sleep(9 * SECOND)).0);
+            faults.end_outage();
+        };
+        let owned = Owner::new().scope(cache.get_with("a", load));
+        let (keyed, single, owned, ()) = tokio::join!(
+            cache.get_with("a", load),
+            single.get_with(load),
+            owned,
+            outage
+        );
+        let expected = match is_written {
+            true => Err(LoadError::Lock(LockError::Lost)),
+            false => Ok(Arc::new(1)),
+        };
+        assert_eq!([&keyed, &single, &owned], [&expected; 3]);
+        assert_eq!(cache.get_if_cached("a").is_some(), !is_written);
+    }
     Ok(())
 }

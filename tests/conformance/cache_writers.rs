@@ -3,11 +3,13 @@
 use std::future::pending;
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use lockwright::{LockError, Owner};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::cache_support::{get, is_timeout, setup, timed, try_get};
+use crate::clients::wait_until_no_locks;
 use crate::harness::Backend;
 use crate::support::logs;
 use crate::support::time::{with_timeout, with_timeout_after};
@@ -15,7 +17,17 @@ use crate::{HOUR, MILLI, Result, SECOND};
 
 pub async fn parked_lookup_blocks_neither_lookups_nor_writers(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
-    let (cache, (report, started)) = (one.cache("c", 8), oneshot::channel());
+    // The lease shortens the test. Where the backend has no such leases, it is the client's.
+    let has_own_leases = one.lock("probe").lease(5 * SECOND).try_lock().await.is_ok();
+    let lease = if has_own_leases {
+        5 * SECOND
+    } else {
+        30 * SECOND
+    };
+    let (mut cache, (report, started)) = (one.cache("c", 8), oneshot::channel());
+    if has_own_leases {
+        cache = cache.lease(lease);
+    }
     let mut parked = Box::pin(cache.get("a", async {
         let _ = report.send(());
         pending::<Result<u32>>().await
@@ -30,7 +42,7 @@ pub async fn parked_lookup_blocks_neither_lookups_nor_writers(backend: &Backend)
     );
 
     let write = other.rw_lock("c:a").write().lock();
-    let _guard = with_timeout_after("the write", 5 * SECOND, write).await?;
+    let _guard = with_timeout_after("the write", lease, write).await?;
     let error = parked.await.expect_err("the load has lost its lock");
     assert!(
         matches!(error.downcast_ref(), Some(LockError::TimedOut { .. })),
@@ -40,11 +52,11 @@ pub async fn parked_lookup_blocks_neither_lookups_nor_writers(backend: &Backend)
 }
 
 #[tokio::test(start_paused = true)]
-async fn load_gives_way_after_a_sixth_of_the_lease() -> Result {
+async fn load_may_block_a_writer_for_a_lease() -> Result {
     let _logs = logs::collect();
-    for (lease, expected) in [(3, 5), (30, 5), (120, 20)] {
+    for (lease, expected) in [(None, 30), (Some(3), 5), (Some(120), 120)] {
         let (cache, _, other) = setup(100).await;
-        let cache = cache.lease(lease * SECOND);
+        let cache = lease.map_or(cache.clone(), |lease| cache.lease(lease * SECOND));
         let write = sleep(60 * SECOND).then(|()| timed(other.lock("c:a").lock().map(drop)));
         let (load, ((), waited)) = tokio::join!(get(&cache, "a", 1, HOUR), write);
         assert!(is_timeout(&load), "{load:?}");
@@ -54,27 +66,93 @@ async fn load_gives_way_after_a_sixth_of_the_lease() -> Result {
     Ok(())
 }
 
-/// Each load is slow enough for the writer to step aside, and another one starts meanwhile.
 #[tokio::test(start_paused = true)]
-async fn writer_steps_aside_only_twice() -> Result {
-    let (_, client, other) = setup(100).await;
-    let loads = (0..30).map(async |index| {
-        sleep(index * 500 * MILLI).await;
-        get(&client.cache("c", 1), "a", 1, 1200 * MILLI).await
-    });
-    let write = sleep(MILLI).then(|()| timed(other.rw_lock("c:a").write().lock().map(drop)));
-    let (_, ((), waited)) = tokio::join!(futures_util::future::join_all(loads), write);
-    assert!((2..=4).contains(&waited), "{waited} s");
+async fn load_that_may_read_through_gives_way_sooner() -> Result {
+    let (cache, _, other) = setup(100).await;
+    let cache = cache.read_through_after(SECOND);
+    let write = sleep(MILLI).then(|()| timed(other.lock("c:a").lock().map(drop)));
+    let (load, ((), waited)) = tokio::join!(get(&cache, "a", 1, HOUR), write);
+    assert_eq!((*load?, waited, cache.entry_count()), (1, 5, 0));
     Ok(())
 }
 
+/// The load ends only once the writer has seen several of its answers.
+pub async fn live_load_answers_a_waiting_writer(backend: &Backend) -> Result {
+    let [reader, writer] = backend.clients().await;
+    let (cache, mut write) = (reader.cache("c", 8), None);
+    let load = async {
+        write = Some(tokio::spawn(writer.rw_lock("c:a").write().lock()));
+        let mut answers = std::collections::BTreeSet::new();
+        while answers.len() < 2 {
+            let waiters = writer.inspect("c:a").await?.into_iter().flat_map(|lock| lock.waiters);
+            let is_answer =
+                |it: &lockwright::TicketInfo| it.label.as_deref() == Some("lockwright:loading");
+            answers.extend(waiters.filter(is_answer).map(|waiter| waiter.ticket));
+            sleep(10 * MILLI).await;
+        }
+        anyhow::Ok(1)
+    };
+    with_timeout("the answers", cache.get("a", load)).await?;
+    with_timeout("the write", write.expect("the load has run"))
+        .await??
+        .unlock()
+        .await?;
+    drop(cache);
+    wait_until_no_locks(&reader).await;
+    Ok(())
+}
+
+/// Another process starts a load every half second, whenever the writer lets it.
+#[tokio::test(start_paused = true)]
+async fn write_waits_for_one_load_or_for_two_slow_ones() -> Result {
+    for (load, expected) in [(1200 * MILLI, 1), (4 * SECOND, 4), (8 * SECOND, 15)] {
+        let (_, client, other) = setup(100).await;
+        let loads = (0..60).map(async |index| {
+            sleep(index * 500 * MILLI).await;
+            get(&client.cache("c", 1).lease(10 * SECOND), "a", 1, load).await
+        });
+        let write = other.rw_lock("c:a").write();
+        let write = sleep(MILLI).then(|()| timed(write.lock().map(drop)));
+        let (loads, ((), waited)) = tokio::join!(join_all(loads), write);
+        assert!(loads.iter().all(|it| it.is_ok()), "{loads:?}");
+        assert!(
+            waited <= expected + u64::from(load > 5 * SECOND),
+            "{waited} s for {load:?}"
+        );
+    }
+    Ok(())
+}
+
+/// The callers of the cancelled load start another, which hangs too.
+#[tokio::test(start_paused = true)]
+async fn hung_process_does_not_stall_the_lookups_of_others() -> Result {
+    let (sick, _, other) = setup(100).await;
+    let healthy = other.cache("c", 100);
+    for _ in 0..3 {
+        let sick = sick.clone();
+        tokio::spawn(async move { get(&sick, "a", 1, HOUR).await });
+    }
+    sleep(MILLI).await;
+    let write = tokio::spawn(timed(healthy.write("a").lock().map(drop)));
+    while !write.is_finished() {
+        let (value, waited) = timed(get(&healthy, "a", 2, MILLI)).await;
+        assert!(value.is_ok() && waited < 6, "{value:?} after {waited} s");
+        sleep(100 * MILLI).await;
+    }
+    assert_eq!(write.await?.1, 30);
+    Ok(())
+}
+
+/// The load ends after the last of the writer's regular checks.
 #[tokio::test(start_paused = true)]
 async fn writer_that_has_stepped_aside_returns_before_its_timeout() -> Result {
-    for load_millis in [450, 850] {
+    for millis in [7050, 7450] {
         let (cache, _, other) = setup(100).await;
-        let write = other.rw_lock("c:a").write().timeout((load_millis + 100) * MILLI);
+        let write = other.rw_lock("c:a").write().timeout((millis + 100) * MILLI);
         let write = sleep(MILLI).then(|()| write.lock());
-        let (_, guard) = tokio::join!(get(&cache, "a", 1, load_millis * MILLI), write);
+        let listing = sleep(6500 * MILLI).then(|()| other.inspect("c:a"));
+        let (_, guard, listing) = tokio::join!(get(&cache, "a", 1, millis * MILLI), write, listing);
+        assert_eq!(listing?[0].waiters, [], "the writer should be aside");
         guard?.unlock().await?;
     }
     Ok(())
@@ -87,7 +165,7 @@ async fn parked_load_gives_way_to_a_writer() -> Result {
     let load = || cache.get("a", pending::<Result<u32>>());
     let mut parked = Box::pin(futures_util::future::join(load(), owner.scope(load())));
     assert!(timeout(SECOND, &mut parked).await.is_err());
-    assert_eq!(timed(other.lock("c:a").lock().map(drop)).await.1, 5);
+    assert_eq!(timed(other.lock("c:a").lock().map(drop)).await.1, 30);
     Ok(())
 }
 

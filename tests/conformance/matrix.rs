@@ -161,6 +161,7 @@ macro_rules! all_cases {
                 next_caller_replaces_a_failed_load: Caching,
             ],
             cache_writers: [
+                live_load_answers_a_waiting_writer: Caching,
                 parked_lookup_blocks_neither_lookups_nor_writers: Caching,
             ],
             close: [

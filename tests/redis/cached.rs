@@ -8,7 +8,7 @@ use lockwright::{Client, LockError};
 use tokio::time::{Instant, sleep};
 
 use crate::clients::{connect_patiently, wait_for_waiters};
-use crate::harness::connect;
+use crate::harness::{command, connect};
 use crate::support::cluster::Cluster;
 use crate::support::logs;
 use crate::support::proxy::Proxy;
@@ -208,5 +208,45 @@ async fn failed_shard_affects_only_its_own_keys() -> Result {
     for key in unaffected {
         assert_eq!(*cache.get(key, async { anyhow::Ok(2) }).await?, 1);
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn cache_can_be_cleared_once_the_acl_allows_it() -> Result {
+    let server = Server::start();
+    let rules = "+@all allchannels ~lockwright:{c:* ~lockwright:{app-*";
+    command(&server, &format!("ACL SETUSER app on >secret {rules}"));
+    let url = server.url().replace("://", "://app:secret@");
+    let cache = Client::connect(url).name("app").await?.cache("c", 10).lease(3 * SECOND);
+    let get = async |value| cache.get("a", async { anyhow::Ok(value) }).await.map(|it| *it);
+    get(1).await?;
+
+    // It has only hits, and may have missed a clearing.
+    command(&server, "ACL SETUSER app ~lockwright:{lockwright:*");
+    eventually("the value to be dropped", || cache.entry_count() == 0).await;
+    assert_eq!(get(2).await?, 2);
+    cache.clear_everywhere().await?;
+    assert_eq!(get(3).await?, 3);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn refused_read_lock_is_read_through() -> Result {
+    let (server, _logs) = (Server::start(), logs::collect());
+    let cache = connect(server.url()).await.cache("c", 10);
+    command(&server, "ACL SETUSER default -@scripting");
+    let error = cache.get("a", async { Ok(1) }).await;
+    assert!(matches!(error, Err(LockError::Refused(_))), "{error:?}");
+
+    let cache = cache.read_through_after(600 * SECOND);
+    for value in 1..4 {
+        assert_eq!(*cache.get("a", async { anyhow::Ok(value) }).await?, value);
+    }
+    let warnings = logs::thread_lines()
+        .into_iter()
+        .filter(|it| it.contains("lookups read through"));
+    assert_eq!(warnings.count(), 1);
     Ok(())
 }

@@ -172,10 +172,7 @@ impl SimulatedBackend {
             Ok(Ok(reply)) => {
                 reply.map(|it| codec::decode_reply(&it, requests[0].lease).expect(&it))
             }
-            _ => {
-                tracing::trace!("no reply to {name}");
-                Err(BackendError::transient("request timed out"))
-            }
+            _ => Err(BackendError::transient("request timed out")),
         }
     }
 

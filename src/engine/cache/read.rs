@@ -46,7 +46,8 @@ impl CachedRead {
         let (session, ticket) = (self.session.clone(), self.ticket.clone());
         async move {
             while ticket.standing() == Standing::Unconfirmed {
-                let sent_at = ticket.now();
+                let (lock, sent_at) = (&*ticket.request.lock, ticket.now());
+                tracing::trace!(lock, "a cached value is revalidated after a disconnect");
                 let reply = session
                     .with_retry(|backend| backend.call(Operation::Renew, &ticket.request))
                     .await?;

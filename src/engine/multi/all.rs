@@ -219,7 +219,10 @@ async fn acquire_in_order(
         } else if has_permits && !backoff.keeps_permits && cutoff.is_some() {
             match partial.hold_during(member.run(Instant::now())).await {
                 // A caller that can wait also tolerates a longer outage than one attempt does.
-                Ok(None) | Err(LockError::Unavailable(_)) => None,
+                Ok(None) | Err(LockError::Unavailable(_)) => {
+                    tracing::trace!("a multi-lock gives up its permits");
+                    None
+                }
                 result => Some(result?),
             }
         } else {
@@ -241,7 +244,6 @@ async fn acquire_in_order(
             }
             Some(None) => return Ok(Pass::TimedOut),
             None => {
-                tracing::trace!(has_permits, "a multi-lock backs off");
                 // Keep the queue position: holding nothing, this wait cannot be part of a deadlock.
                 partial.clear();
                 let Some(awaited) = next.await? else {

@@ -11,6 +11,7 @@
 //! A feature is finished when [`generator`] or [`traffic`] uses it.
 
 mod caller;
+mod coverage;
 mod errors;
 mod generator;
 mod locking;
@@ -25,9 +26,11 @@ mod windows;
 mod world;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use simulation::seeds;
 
+use self::coverage::Coverage;
 use self::observer::Violation;
 use self::program::Program;
 use self::run::run;
@@ -35,6 +38,9 @@ use self::shrink::shrink;
 
 /// How many failures of one property are shrunk and printed.
 const EXAMPLES: usize = 3;
+
+/// A sample of this size has to reach every branch that [`Coverage`] counts.
+const DEFAULT_PROGRAMS: u64 = 1200;
 
 fn generate(seed: u64) -> Program {
     fastrand::seed(seed);
@@ -48,10 +54,13 @@ fn generate(seed: u64) -> Program {
 
 #[test]
 fn programs_are_safe_and_make_progress() {
-    let seeds = seeds(1500);
+    let (seeds, coverage) = (seeds(DEFAULT_PROGRAMS), Arc::<Coverage>::default());
+    let _counting = tracing::subscriber::set_default(coverage.clone());
+    // With only one subscriber, tracing lets the thread that first reaches an event disable it for all.
+    let _second = tracing::Dispatch::new(Coverage::default());
     println!("seeds {seeds:?}");
     let mut failures = BTreeMap::<_, usize>::new();
-    for seed in seeds {
+    for seed in seeds.clone() {
         let program = generate(seed);
         let Err(violation) = run(seed, &program) else {
             continue;
@@ -69,6 +78,14 @@ fn programs_are_safe_and_make_progress() {
         }
     }
     assert!(failures.is_empty(), "failed programs: {failures:?}");
+    for (branch, count) in coverage.counts() {
+        println!("{count:9} times: {branch}");
+        let is_full_sample = seeds.end - seeds.start >= DEFAULT_PROGRAMS;
+        assert!(
+            count > 0 || !is_full_sample,
+            "no program reaches {branch:?}"
+        );
+    }
 }
 
 #[test]

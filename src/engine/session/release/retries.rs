@@ -103,6 +103,11 @@ impl Retry {
             return None;
         }
         let pause = elapsed.min(self.max_backoff);
+        tracing::trace!(
+            lock = &*self.ticket.request.lock,
+            ?pause,
+            "a release backs off"
+        );
         self.due_at = self.first_failed_at + lifetime.min(elapsed + pause);
         Some(self)
     }

@@ -1,0 +1,68 @@
+//! Counts the branches that matter, by the events that they log.
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use tracing::field::{Field, Visit};
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
+
+/// A part of each branch's message.
+const BRANCHES: [&str; 14] = [
+    "reusing a lapsed entry",
+    "a load continues under new read locks",
+    "sharing an absence",
+    "a shared load was of no use",
+    "a follower starts a second load",
+    "a cache's load has kept a writer waiting",
+    "the write waits for it outside the queue",
+    "revoking the read locks of a cache",
+    "a cache lookup fails",
+    "queueing for a batch of write locks",
+    "a multi-lock gives up its permits",
+    "a cached value is revalidated after a disconnect",
+    "repeating an invalidation",
+    "a release backs off",
+];
+
+#[derive(Default)]
+pub struct Coverage([AtomicU64; BRANCHES.len()]);
+
+impl Coverage {
+    pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        BRANCHES.into_iter().zip(self.0.iter().map(|count| count.load(Relaxed)))
+    }
+}
+
+impl Visit for &Coverage {
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        if field.name() == "message" {
+            let message = format!("{value:?}");
+            if let Some(index) = BRANCHES.iter().position(|branch| message.contains(branch)) {
+                self.0[index].fetch_add(1, Relaxed);
+            }
+        }
+    }
+}
+
+impl Subscriber for Coverage {
+    fn enabled(&self, metadata: &Metadata) -> bool {
+        metadata.is_event()
+    }
+
+    fn event(&self, event: &Event) {
+        event.record(&mut &*self);
+    }
+
+    fn new_span(&self, _: &Attributes) -> Id {
+        unreachable!("spans are disabled")
+    }
+
+    fn record(&self, _: &Id, _: &Record) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}
