@@ -29,6 +29,7 @@ mod contention;
 mod credentials;
 mod data_loss;
 mod degraded_topologies;
+mod failover;
 mod fair_pool;
 mod foreign_data;
 mod idle_waiters;

@@ -39,16 +39,25 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub async fn run(self, config: ServerConfig) {
-        let mut sentinels = match &config.discovery {
-            Discovery::Sentinel(sentinels) => Some(Sentinels::new(sentinels.clone())),
-            Discovery::Direct | Discovery::Cluster { .. } => None,
+        let Discovery::Sentinel(sentinels) = &config.discovery else {
+            return self.keep_connected(None, &config).await;
         };
+        let sentinels = Sentinels::new(sentinels.clone());
+        tokio::select! {
+            // A report that has arrived must count before the next server is chosen.
+            biased;
+            never = sentinels.follow_all() => match never {},
+            () = self.keep_connected(Some(&sentinels), &config) => {}
+        }
+    }
+
+    async fn keep_connected(&self, sentinels: Option<&Sentinels>, config: &ServerConfig) {
         let mut backoff = config.policy.backoff();
         loop {
             let started_at = Instant::now();
-            let error = match &mut sentinels {
-                Some(sentinels) => self.serve_primary(sentinels, &config).await,
-                None => self.serve(&config).await.at(&config.address),
+            let error = match sentinels {
+                Some(sentinels) => self.serve_primary(sentinels, config).await,
+                None => self.serve(config).await.at(&config.address),
             };
             self.publish_failure(error);
             // The backoff protects the server from rapid attempts, and a long one was not rapid.
@@ -60,20 +69,16 @@ impl Supervisor {
     }
 
     /// Like `serve`, for the primary that the Sentinels report. Also returns on a failover.
-    async fn serve_primary(
-        &self,
-        sentinels: &mut Sentinels,
-        config: &ServerConfig,
-    ) -> BackendError {
+    async fn serve_primary(&self, sentinels: &Sentinels, config: &ServerConfig) -> BackendError {
         let primary = match sentinels.find_primary().await {
             Ok(primary) => primary,
             Err(error) => return error,
         };
-        let config = config.with_address(primary.address.clone());
-        let state = self.state.subscribe();
+        let config = config.with_address(primary);
+        let is_connected = || self.state.borrow().is_ok();
         tokio::select! {
             error = self.serve(&config) => error.at(&config.address),
-            () = sentinels.wait_for_failover(primary, state) => {
+            () = sentinels.wait_for_failover(&config.address, is_connected) => {
                 BackendError::transient("failing over to a new primary")
             }
         }

@@ -1,0 +1,159 @@
+//! Finds the primary through Redis Sentinel, and detects failovers.
+//!
+//! A Sentinel that is cut off together with the primary never learns of the failover, and that
+//! primary keeps accepting writes. So the client follows every Sentinel, and [`reports`] decides
+//! whom to believe.
+
+mod reports;
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::reports::Reports;
+use super::config::{Address, SentinelConfig, ServerConfig};
+use super::driver::CONNECT_TIMEOUT;
+use super::raw_connection::RawConnection;
+use crate::backend::credentials::{PasswordSource, TrailingWhitespace};
+use crate::protocol::{BackendError, Cause, Result};
+use crate::url::HostPort;
+
+/// How long the first reply waits for those of the other Sentinels.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
+/// How often a Sentinel is queried without an announcement, and how long it has to reply.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a connection is used. One host name may lead to several Sentinels.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
+/// Every Sentinel announces `+switch-master`. The one that leads the failover does so seconds
+/// late, but announces `+promoted-slave` as soon as the new primary is ready.
+const FAILOVER_CHANNELS: &[&str] = &["+promoted-slave", "+switch-master"];
+
+pub struct Sentinels {
+    config: SentinelConfig,
+    reports: watch::Sender<Reports>,
+}
+
+impl Sentinels {
+    pub fn new(config: SentinelConfig) -> Self {
+        let reports = watch::Sender::new(Reports::new(config.sentinels.len()));
+        Self { config, reports }
+    }
+
+    /// Keeps the reports up to date. The other methods make progress only while this is polled.
+    pub async fn follow_all(&self) -> Infallible {
+        join_all((0..self.config.sentinels.len()).map(|index| self.follow(index))).await;
+        pending().await
+    }
+
+    /// Returns the server to connect to.
+    pub async fn find_primary(&self) -> Result<Address> {
+        let has_result = |it: &Reports| it.candidate().is_some() || it.is_conclusive();
+        if timeout(2 * CONNECT_TIMEOUT, self.wait_until(has_result)).await.is_ok() {
+            let _ = timeout(STRAGGLER_TIMEOUT, self.wait_until(Reports::is_conclusive)).await;
+        }
+        let mut primary = None;
+        self.reports.send_modify(|reports| primary = reports.choose());
+        primary.ok_or_else(|| self.reports.borrow().failure().unwrap_or_else(|| self.no_reply()))
+    }
+
+    /// Returns once the client should use another server than `current`.
+    pub async fn wait_for_failover(&self, current: &Address, is_connected: impl Fn() -> bool) {
+        while timeout(POLL_INTERVAL, self.wait_until(Reports::must_move)).await.is_err() {
+            // A Sentinel with a stale view may have reported a server that hangs.
+            let has_alternative = self.reports.borrow().candidate().is_some_and(|it| it != current);
+            if has_alternative && !is_connected() {
+                return;
+            }
+        }
+    }
+
+    async fn wait_until(&self, condition: impl FnMut(&Reports) -> bool) {
+        let _ = self.reports.subscribe().wait_for(condition).await;
+    }
+
+    async fn follow(&self, index: usize) -> Infallible {
+        let sentinel = &self.config.sentinels[index];
+        let record = |reply| self.reports.send_modify(|reports| reports.record(index, reply));
+        let mut backoff = sentinel.policy.backoff();
+        loop {
+            let Err(error) = self.poll(sentinel, |primary| record(Ok(primary))).await else {
+                backoff.reset();
+                continue;
+            };
+            record(Err(add_context(error, sentinel)));
+            // Nobody waits for this Sentinel while another one works.
+            if self.reports.borrow().candidate().is_some() {
+                sleep(POLL_INTERVAL).await;
+            } else {
+                backoff.wait().await;
+            }
+        }
+    }
+
+    /// Reports a Sentinel's primary repeatedly, for the lifetime of one connection.
+    async fn poll(&self, sentinel: &ServerConfig, report: impl Fn(Address)) -> Result<()> {
+        let group = &self.config.group;
+        let connect = async {
+            let connected = RawConnection::connect(sentinel, FAILOVER_CHANNELS).await?;
+            report(query(&connected.0, group).await?);
+            Ok::<_, BackendError>(connected)
+        };
+        let timed_out = |_| BackendError::transient("request timed out");
+        let (connection, mut announcements) =
+            timeout(2 * CONNECT_TIMEOUT, connect).await.map_err(timed_out)??;
+        let connected_at = Instant::now();
+        while connected_at.elapsed() < CONNECTION_LIFETIME {
+            if let Ok(None) = timeout(POLL_INTERVAL, announcements.next()).await {
+                return Err(BackendError::transient("connection lost"));
+            }
+            let reply = timeout(POLL_INTERVAL, query(&connection, group)).await;
+            report(reply.map_err(timed_out)??);
+        }
+        Ok(())
+    }
+
+    fn no_reply(&self) -> BackendError {
+        let sentinels = self.config.sentinels.iter();
+        let addresses: Vec<_> = sentinels.map(|sentinel| sentinel.address.to_string()).collect();
+        BackendError::transient(format!("no Sentinel responded: {}", addresses.join(", ")))
+    }
+}
+
+async fn query(sentinel: &RawConnection, group: &str) -> Result<Address> {
+    let reply = sentinel.send(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", group]).await?;
+    let Ok([host, port]) = <[String; 2]>::try_from(reply) else {
+        return Err(BackendError::permanent(
+            "no such group (the URL's path must be the name given to `sentinel monitor`)",
+        ));
+    };
+    let port = port.parse().unwrap_or(0);
+    Ok(Address::Tcp(HostPort { host, port }))
+}
+
+fn add_context(error: BackendError, config: &ServerConfig) -> BackendError {
+    let sentinel = &config.address;
+    let authentication_failed = |code| {
+        BackendError::permanent(format!(
+            "Sentinel {sentinel}: {code} authentication failed \
+             (set the URL options sentinel_password and, for an ACL user, sentinel_user)"
+        ))
+    };
+    match error.cause() {
+        Cause::UnknownCommand => {
+            let advice = config.advice.for_standalone_server();
+            BackendError::permanent(format!("the server is not a Sentinel ({advice})")).at(sentinel)
+        }
+        Cause::PasswordRequired => authentication_failed("NOAUTH"),
+        Cause::WrongPassword => match &config.password {
+            Some(PasswordSource::Url(password)) => {
+                TrailingWhitespace::of(&password()).explain(authentication_failed("WRONGPASS"))
+            }
+            _ => authentication_failed("WRONGPASS"),
+        },
+        _ => error.at(&format!("Sentinel {sentinel}")),
+    }
+}
