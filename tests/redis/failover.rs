@@ -1,12 +1,18 @@
 //! Clients whose Sentinels disagree, and whose former primary keeps running.
 
-use lockwright::Client;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use lockwright::{Client, LockError};
+use tokio::time::sleep;
 
 use crate::harness::{FAILOVER_MARGIN, command};
 use crate::support::sentinel::Sentinel;
 use crate::support::server::Server;
-use crate::support::time::{eventually, within};
-use crate::{Result, SECOND};
+use crate::support::time::{eventually, with_timeout, within};
+use crate::{MILLI, Result, SECOND};
 
 /// Two primaries that know nothing of each other, as on the two sides of a partition.
 struct SplitBrain {
@@ -85,4 +91,64 @@ async fn new_client_follows_the_majority_of_the_sentinels() -> Result {
         eventually("the disconnect", || client_count(&servers.new) == 0).await;
     }
     Ok(())
+}
+
+/// Writes a cached key on the old primary, and `later_writes` other keys 11 minutes later. The
+/// reader on the new primary must see the first write once the writer has moved.
+async fn assert_fresh_after_a_long_partition(later_writes: usize) -> Result {
+    let servers = SplitBrain::start();
+    let (writer, reader) = (
+        Client::connect(servers.url(0)).await?,
+        Client::connect(servers.new.url()).await?,
+    );
+    let (prices, stock) = (
+        reader.cache::<u64>("shop:prices", 10),
+        reader.cache::<u64>("stock", 10),
+    );
+    let price = Arc::new(AtomicU64::new(100));
+    let load = || {
+        let price = price.clone();
+        async move { Ok::<_, LockError>(price.load(SeqCst)) }
+    };
+
+    let guard = writer.cache::<u64>("shop:prices", 10).write("boots").await?;
+    guard.unlock().await?;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(11 * 60)).await;
+    tokio::time::resume();
+    let write = |key| writer.rw_lock(format!("other:{key}")).write().lock();
+    let writes = stream::iter(0..later_writes).map(write).buffer_unordered(100);
+    writes.try_for_each(|_guard| std::future::ready(Ok(()))).await?;
+
+    // These loads stand for ones that preceded the write. Running them here keeps the jump of the
+    // clock from affecting their holds.
+    assert_eq!(*prices.get_with("boots", load).await?, 100);
+    assert_eq!(*stock.get_with("boots", load).await?, 100);
+    price.store(80, SeqCst);
+    servers.fail_over();
+    with_timeout("a fresh value", async {
+        while *prices.get_with("boots", load).await? != 80 {
+            sleep(20 * MILLI).await;
+        }
+        anyhow::Ok(())
+    })
+    .await?;
+    assert_eq!(
+        *stock.get_with("boots", load).await?,
+        100,
+        "a cache that was not written should keep its values"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn write_is_repeated_however_long_ago_it_was() -> Result {
+    assert_fresh_after_a_long_partition(1).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn cache_is_cleared_if_the_writer_has_forgotten_a_key() -> Result {
+    assert_fresh_after_a_long_partition(10_000).await
 }

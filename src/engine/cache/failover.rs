@@ -2,11 +2,17 @@
 //!
 //! During a failover, clients move to the new primary at different times. A write lock that the old
 //! one grants meanwhile invalidates nothing on the new one, where a cache may already hold the key.
-//! So a client that moves acquires the locks of its recent writes once more.
+//! So a client that moves acquires the locks of its writes once more.
+//!
+//! A partition can last for any time, and the client cannot tell when it began. So no write is too
+//! old to repeat. To bound its memory, the client replaces the oldest names by their *stems*, the
+//! text before the first colon, and clears every cache that has one of those stems.
 
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures_util::future::AbortHandle;
 use futures_util::{StreamExt, stream};
 use lru::LruCache;
 use tokio::time::{Instant, sleep};
@@ -16,97 +22,162 @@ use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::error::LockError;
-use crate::protocol::{Kind, TicketId, TicketTags};
+use crate::protocol::{Kind, TicketId, TicketTags, generation};
 use crate::sync::MutexExt;
 use crate::telemetry;
 
-/// How far back from the client's last write its writes are repeated. Sentinel demotes a former
-/// primary about ten seconds after a failover, and a cluster after its node timeout of 15 s.
+/// This many names are kept, however old they are.
+const MIN_NAMES: usize = 10_000;
+
+/// Further names are kept for this long after later writes, which covers an ordinary failover. That
+/// matters to the caches that cannot be cleared: a `Cached`, and those of version 0.1.1 or earlier.
 const HISTORY: Duration = Duration::from_secs(60);
 
-/// After this long without a write, no former primary has granted any.
-const MAX_AGE: Duration = Duration::from_secs(10 * 60);
-
 const MAX_NAMES: usize = 100_000;
+
+/// With this many stems, all caches are cleared.
+const MAX_STEMS: usize = 1000;
+
 const MAX_CONCURRENT_WRITES: usize = 256;
 
-/// How long one repetition waits for its lock, or for the backend.
+/// How long one repetition waits for its lock.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The same if no reader is marked as a cache. A released client's cache may still be among them, and
 /// releases at once. Other readers must not keep a writer waiting that the application did not ask for.
 const UNMARKED_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub struct RecentWrites(Mutex<LruCache<Arc<str>, Instant>>);
+pub struct RecentWrites(Mutex<State>);
+
+struct State {
+    names: LruCache<Arc<str>, Instant>,
+    dropped: Stems,
+    repetition: Option<AbortHandle>,
+}
+
+/// The stems of the names that were dropped.
+#[derive(Clone, Default)]
+struct Stems(BTreeSet<Arc<str>>);
 
 impl Default for RecentWrites {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::unbounded()))
+        Self(Mutex::new(State {
+            names: LruCache::unbounded(),
+            dropped: Stems::default(),
+            repetition: None,
+        }))
     }
 }
 
 impl RecentWrites {
     pub fn record(&self, lock: &Arc<str>) {
-        let (now, mut writes) = (Instant::now(), self.0.lock_unpoisoned());
-        writes.put(lock.clone(), now);
-        while writes.len() > MAX_NAMES
-            || writes.peek_lru().is_some_and(|(_, at)| now - *at > HISTORY)
+        let (now, mut state) = (Instant::now(), self.0.lock_unpoisoned());
+        let State { names, dropped, .. } = &mut *state;
+        names.put(lock.clone(), now);
+        while names.len() > MIN_NAMES
+            && (names.len() > MAX_NAMES
+                || names.peek_lru().is_some_and(|(_, at)| now - *at > HISTORY))
+            && let Some((name, _)) = names.pop_lru()
         {
-            writes.pop_lru();
+            dropped.insert(&name);
         }
     }
 
-    /// The names stay recorded, because a Sentinel that lags can send the client back and forth.
+    /// The names stay recorded, because the client can be sent back and forth. Each repetition
+    /// therefore covers the previous one, and replaces it.
     pub fn repeat(&self, session: &Arc<Session>) {
-        let writes = self.0.lock_unpoisoned();
-        let recent = writes.iter().take_while(|(_, at)| at.elapsed() < MAX_AGE);
-        let locks: Vec<_> = recent.map(|(lock, _)| lock.clone()).collect();
-        drop(writes);
-        let weak = Arc::downgrade(session);
-        let repetitions =
-            stream::iter(locks).for_each_concurrent(MAX_CONCURRENT_WRITES, move |lock| {
-                let session = weak.upgrade();
-                async move {
-                    if let Some(session) = session {
-                        repeat(&session, &lock).await;
-                    }
-                }
-            });
-        session.tasks.spawn(repetitions);
+        let mut state = self.0.lock_unpoisoned();
+        let names = state.names.iter().map(|(lock, _)| lock);
+        // A stem without a key can be the name of a `Cached`.
+        let locks = names.chain(&state.dropped.0).cloned().collect();
+        let (weak, dropped) = (Arc::downgrade(session), state.dropped.clone());
+        let repetition = session.tasks.spawn(async move {
+            tokio::join!(repeat_all(&weak, locks), clear_caches(&weak, &dropped))
+        });
+        if let Some(previous) = state.repetition.replace(repetition) {
+            previous.abort();
+        }
     }
 }
 
-async fn repeat(session: &Arc<Session>, lock: &Arc<str>) {
-    let deadline = Instant::now() + TIMEOUT;
-    let is_done = loop {
-        match invalidate(session, lock, deadline).await {
-            Err(LockError::Unavailable(_)) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
-            result => break matches!(result, Ok(true) | Err(LockError::Closed)),
+impl Stems {
+    fn insert(&mut self, name: &str) {
+        if !self.includes(name) {
+            self.0.insert(stem(name).into());
+        }
+    }
+
+    fn includes(&self, name: &str) -> bool {
+        self.0.len() >= MAX_STEMS || self.0.contains(stem(name))
+    }
+}
+
+/// A cache and the locks of its keys have the same stem.
+fn stem(name: &str) -> &str {
+    name.split_once(':').map_or(name, |(stem, _)| stem)
+}
+
+/// Writes to the locks that stand for the caches with a dropped name.
+async fn clear_caches(weak: &Weak<Session>, dropped: &Stems) {
+    if dropped.0.is_empty() {
+        return;
+    }
+    let pattern = format!("{}*", generation::PREFIX);
+    let generations = loop {
+        let Some(session) = weak.upgrade() else {
+            return;
+        };
+        match session
+            .with_retry(|backend| backend.inspect(&pattern))
+            .await
+            .map_err(Into::into)
+        {
+            Ok(generations) => break generations,
+            Err(LockError::Unavailable(_)) => sleep(RETRY_DELAY).await,
+            Err(LockError::Closed) => return,
+            Err(_) => return telemetry::invalidation_not_repeated(&pattern),
         }
     };
-    if !is_done {
-        telemetry::invalidation_not_repeated(lock);
+    let is_affected = |lock: &String| {
+        let cache = lock.strip_prefix(generation::PREFIX).and_then(|it| it.split_once(':'));
+        cache.is_some_and(|(_index, cache)| dropped.includes(cache))
+    };
+    let locks = generations.into_iter().map(|lock| lock.name).filter(is_affected);
+    repeat_all(weak, locks.map(Arc::from).collect()).await;
+}
+
+/// Works in passes, so that a shard that is down does not hold up the names on the others.
+async fn repeat_all(weak: &Weak<Session>, mut locks: Vec<Arc<str>>) {
+    while !locks.is_empty() {
+        let attempts = stream::iter(locks).map(|lock| repeat(weak.upgrade(), lock));
+        let remaining = attempts.buffer_unordered(MAX_CONCURRENT_WRITES);
+        locks = remaining.filter_map(std::future::ready).collect().await;
     }
+}
+
+/// Returns the lock if the backend is unavailable.
+async fn repeat(session: Option<Arc<Session>>, lock: Arc<str>) -> Option<Arc<str>> {
+    match invalidate(&session?, &lock).await {
+        Ok(true) | Err(LockError::Closed) => {}
+        Err(LockError::Unavailable(_)) => {
+            sleep(RETRY_DELAY).await;
+            return Some(lock);
+        }
+        Ok(false) | Err(_) => telemetry::invalidation_not_repeated(&lock),
+    }
+    None
 }
 
 /// Returns `false` if a cache still had the lock at the deadline.
-async fn invalidate(
-    session: &Arc<Session>,
-    lock: &Arc<str>,
-    deadline: Instant,
-) -> Result<bool, LockError> {
-    let info = session.with_retry(|backend| backend.inspect_one(lock)).await?;
+async fn invalidate(session: &Arc<Session>, lock: &Arc<str>) -> Result<bool, LockError> {
+    let info = session.backend.inspect_one(lock).await?;
     let readers: Vec<_> =
         info.iter().flat_map(|info| &info.holders).filter(|it| it.is_read).collect();
     if readers.is_empty() {
         return Ok(true);
     }
     let is_cached = readers.iter().any(|it| TicketId::parse(&it.ticket).is_for_cache());
-    let deadline = if is_cached {
-        deadline
-    } else {
-        Instant::now() + UNMARKED_TIMEOUT
-    };
+    let deadline = Instant::now() + if is_cached { TIMEOUT } else { UNMARKED_TIMEOUT };
     let (lease, tags) = (session.config.lease, TicketTags::default());
     let ticket = session.register(lock.clone(), Kind::Write, 1, None, lease, &tags);
     let mut write = OwnedTicket::new(session.clone(), ticket);
