@@ -1,5 +1,7 @@
 //! The `replicas` option: a grant is valid only once replicas have acknowledged it.
 
+use std::time::SystemTime;
+
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Client, LockError};
@@ -76,5 +78,32 @@ async fn acknowledged_lock_survives_the_primary() -> Result {
     let guard = with_timeout("the lock", short.lock("a").lock()).await?;
     drop(next);
     within(SECOND + FAILOVER_MARGIN, guard.lost()).await;
+    Ok(())
+}
+
+/// The retry finds the record of the first attempt, which a failover would lose.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn slot_does_not_succeed_with_an_unreplicated_record() -> Result {
+    let primary = start_primary();
+    let replica = start_replica(&primary);
+    wait_for_replicas(&primary, 1).await;
+    let url = primary.url() + "?replicas=1&lease=6s&unavailable_after=2s";
+    let client = connect_patiently(Client::connect(url)).await;
+    // A new replica can take a second to send its first acknowledgement.
+    with_timeout("the replica", async {
+        while client.lock("job").lock().await.is_err() {}
+    })
+    .await;
+
+    let work = async |_| {
+        replica.signal("STOP");
+        Ok::<_, LockError>(())
+    };
+    let result = client.lock("job").call_once(SystemTime::now(), work).await;
+    assert!(
+        matches!(result, Err(LockError::Interrupted { .. })),
+        "{result:?}"
+    );
     Ok(())
 }

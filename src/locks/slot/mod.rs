@@ -197,10 +197,16 @@ impl Slot {
     /// Records the job's success, and retries while the lock, with `token` and `remaining`, lasts.
     pub async fn complete(&self, token: i64, remaining: Duration) -> Result<(), LockError> {
         let started = Instant::now();
-        let record = async || match self.record.read().await? {
+        // Writes even if the record is up to date. It may come from an attempt that no replica has
+        // acknowledged, and only a write waits for the replicas.
+        let record = async || {
             // The work may have re-entered the lock and completed a later slot.
-            Some(latest) if latest >= self.time => Ok(()),
-            _ => self.record.write(token, self.time).await,
+            let latest = self.record.read().await?.filter(|latest| *latest >= self.time);
+            match self.record.write(token, latest.unwrap_or(self.time)).await {
+                // A later holder has recorded it.
+                Err(LockError::Lost) if latest.is_some() => Ok(()),
+                result => result,
+            }
         };
         loop {
             match record().await {
