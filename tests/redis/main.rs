@@ -23,6 +23,7 @@ mod cache_fleet;
 mod cached;
 mod cancellation;
 mod cluster;
+mod cluster_down;
 mod connect;
 mod connection_faults;
 mod contention;

@@ -4,6 +4,7 @@
 //! so that the engine retries. Only [`Route::FollowFirstKey`] and [`Cluster::read`] follow `ASK`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::runtime;
 use crate::sync::MutexExt;
 use crate::url::HostPort;
 
+const LAST_SLOT: u16 = 16383;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// Limits the refresh rate while a slot migrates and every request to it fails.
 const MAX_REFRESH_DELAY_MILLIS: u64 = 200;
@@ -29,6 +31,12 @@ const MAX_REDIRECTED_READS: usize = 8;
 type Nodes = BTreeMap<Address, Arc<Connection>>;
 /// The primary of each slot range, keyed by the range's last slot.
 type SlotRanges = BTreeMap<u16, Address>;
+
+/// One entry of a `CLUSTER SLOTS` reply.
+struct Assignment {
+    slots: RangeInclusive<u16>,
+    primary: Address,
+}
 
 pub struct Cluster {
     config: Box<ServerConfig>,
@@ -41,6 +49,8 @@ struct SlotMap {
     /// The primaries. Also includes the seed nodes while refreshes fail.
     nodes: Nodes,
     ranges: SlotRanges,
+    /// The slots that have no primary. A request for one would make fred close its connection.
+    unassigned: Vec<RangeInclusive<u16>>,
     /// Returned for requests that cannot be routed.
     last_error: BackendError,
 }
@@ -56,6 +66,7 @@ impl Cluster {
         let map = Arc::new(Mutex::new(SlotMap {
             nodes: Nodes::new(),
             ranges: SlotRanges::new(),
+            unassigned: Vec::new(),
             last_error: not_connected(),
         }));
         let refresh_requested = Arc::new(Notify::new());
@@ -189,7 +200,7 @@ impl Cluster {
 
 impl SlotMap {
     /// Returns the primary for a key, or for a message that contains the key. An unassigned slot
-    /// maps to an arbitrary node, which then reports the problem.
+    /// maps to an arbitrary node.
     fn primary_for(&self, key: &str) -> Option<&Address> {
         self.primary_for_slot(hash_slot(key))
     }
@@ -212,7 +223,13 @@ impl SlotMap {
     }
 
     fn connection_for(&self, key: &str) -> Result<Arc<Connection>> {
-        self.primary_for(key)
+        let slot = hash_slot(key);
+        if self.unassigned.iter().any(|slots| slots.contains(&slot)) {
+            return Err(BackendError::transient(format!(
+                "CLUSTERDOWN Hash slot not served: {slot} (see `redis-cli --cluster check`)"
+            )));
+        }
+        self.primary_for_slot(slot)
             .and_then(|primary| self.nodes.get(primary).cloned())
             .ok_or_else(|| self.last_error.clone())
     }
@@ -246,7 +263,7 @@ impl Refresher {
         let current = self.map.lock_unpoisoned().nodes.clone();
         let fetched = fetch_slot_ranges(&current).await;
         let addresses: BTreeSet<_> = match &fetched {
-            Ok(ranges) => ranges.values().collect(),
+            Ok(assignments) => assignments.iter().map(|it| &it.primary).collect(),
             // The seeds are a last resort, because they may belong to another cluster by now.
             Err(_) => current.keys().chain(&self.seeds).collect(),
         };
@@ -262,7 +279,10 @@ impl Refresher {
         let mut map = self.map.lock_unpoisoned();
         map.nodes = nodes;
         match fetched {
-            Ok(ranges) => {
+            Ok(assignments) => {
+                map.unassigned = unassigned_slots(&assignments);
+                let ranges =
+                    assignments.into_iter().map(|it| (*it.slots.end(), it.primary)).collect();
                 let former_ranges = std::mem::replace(&mut map.ranges, ranges);
                 map.pass_on_outages(&current, &former_ranges);
                 if former_ranges.values().any(|former| !map.nodes.contains_key(former)) {
@@ -310,10 +330,11 @@ fn ask_target(source: &Address, error: &BackendError) -> Option<Address> {
 }
 
 /// Queries the nodes until one returns a slot map.
-async fn fetch_slot_ranges(nodes: &Nodes) -> Result<SlotRanges> {
+async fn fetch_slot_ranges(nodes: &Nodes) -> Result<Vec<Assignment>> {
     let mut nodes: Vec<_> = nodes.iter().collect();
     // In random order, because a partitioned node keeps returning a stale map.
     fastrand::shuffle(&mut nodes);
+    nodes.sort_by_cached_key(|(_, node)| !node.is_connected());
     let mut last_error = not_connected();
     for (address, node) in nodes {
         last_error = match node.send(&["CLUSTER", "SLOTS"]).await {
@@ -330,12 +351,11 @@ async fn fetch_slot_ranges(nodes: &Nodes) -> Result<SlotRanges> {
 
 /// Parses a flattened `CLUSTER SLOTS` reply. Each range starts with its first and last slot and its
 /// primary's host and port. No other four consecutive fields have that shape.
-fn parse_slot_ranges(reply: &[String], queried: &Address) -> SlotRanges {
+fn parse_slot_ranges(reply: &[String], queried: &Address) -> Vec<Assignment> {
     let parse_range = |fields: &[String]| {
         let [first_slot, last_slot, host, port] = fields else {
             return None;
         };
-        first_slot.parse::<u16>().ok()?;
         let host = match queried {
             // An empty host stands for that of the queried node.
             Address::Tcp(queried) if host.is_empty() => &queried.host,
@@ -345,7 +365,24 @@ fn parse_slot_ranges(reply: &[String], queried: &Address) -> SlotRanges {
             host: host.clone(),
             port: port.parse().ok()?,
         };
-        Some((last_slot.parse().ok()?, Address::Tcp(primary)))
+        Some(Assignment {
+            slots: first_slot.parse().ok()?..=last_slot.parse().ok()?,
+            primary: Address::Tcp(primary),
+        })
     };
     reply.windows(4).filter_map(parse_range).collect()
+}
+
+fn unassigned_slots(assignments: &[Assignment]) -> Vec<RangeInclusive<u16>> {
+    let mut assigned: Vec<_> = assignments.iter().map(|it| &it.slots).collect();
+    assigned.sort_by_key(|slots| slots.start());
+    let (mut gaps, mut next) = (Vec::new(), 0);
+    for slots in assigned {
+        if next < *slots.start() {
+            gaps.push(next..=slots.start() - 1);
+        }
+        next = next.max(slots.end().saturating_add(1));
+    }
+    gaps.extend((next <= LAST_SLOT).then_some(next..=LAST_SLOT));
+    gaps
 }

@@ -13,6 +13,9 @@ pub const REQUIRED_ACL: &str = "resetchannels ~NAMESPACE:* &NAMESPACE:wake:* +in
 
 pub const UNSUPPORTED_VERSION: &str = "the server is older than Redis 6.0.6 or does not support RESP3 (upgrade it, or enable HELLO 3)";
 
+/// How a cluster node refuses all keys, for example without a majority of the primaries.
+pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
+
 /// Error codes for conditions that end by themselves, or with a reconnect.
 const TRANSIENT_CODES: &[&str] = &[
     "BUSY",
@@ -33,6 +36,7 @@ const TRANSIENT_MESSAGES: &[&str] = &[
     "ERR max number of clients reached",
     "ERR WAIT cannot be used",
     "Script killed by user with SCRIPT KILL",
+    "while the cluster is down",
 ];
 
 /// Parts of the errors for a command that is denied or disabled.
@@ -231,6 +235,7 @@ mod tests {
              against a read only replica.",
             "TRYAGAIN Multiple keys request during rehashing of slot",
             "CLUSTERDOWN The cluster is down",
+            "ERR Script attempted to execute a write command while the cluster is down and readonly",
             "NOSCRIPT No matching script. Please use EVAL.",
             "Os { code: 111, kind: ConnectionRefused, message: \"Connection refused\" }",
         ] {

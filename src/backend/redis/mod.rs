@@ -15,6 +15,7 @@
 //! | `router`, `cluster`, `sharded` | Choose the server for a key; subscribe to shard channels |
 //! | `connection` | Reconnects, and checks the server's health |
 //! | `handshake`, `sentinel`, `reauthenticate` | Validate a server; find the primary; refresh credentials |
+//! | `cluster_state` | Asks a cluster node whether it is down |
 //! | `raw_connection` | One socket's timeouts and replication waits |
 //! | `driver` | Adapts the `redis` or `fred` crate |
 //! | `config`, `error`, `keys`, `scripts` | URLs, error classes, key names, Lua sources |
@@ -25,6 +26,7 @@
 mod advice;
 mod batch;
 mod cluster;
+mod cluster_state;
 pub mod config;
 pub mod connection;
 mod contended;

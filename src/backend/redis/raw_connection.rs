@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
 use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
-use super::error::{UNSUPPORTED_VERSION, classify, explain_refused_wait};
+use super::error::{CLUSTER_DOWN, UNSUPPORTED_VERSION, classify, explain_refused_wait};
 use super::scripts;
 use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::credentials::{Credentials, PasswordSource};
@@ -37,6 +37,7 @@ pub struct RawConnection {
     added_channels: Mutex<BTreeSet<String>>,
     has_shard_subscriptions: AtomicBool,
     has_missed_script: AtomicBool,
+    refusal: OnceLock<String>,
     last_reply_at: Mutex<Instant>,
     last_wait: tokio::sync::Mutex<WaitResult>,
 }
@@ -86,6 +87,7 @@ impl RawConnection {
             added_channels: Mutex::default(),
             has_shard_subscriptions: AtomicBool::new(false),
             has_missed_script: AtomicBool::new(false),
+            refusal: OnceLock::new(),
             last_reply_at: Mutex::new(now),
             last_wait: tokio::sync::Mutex::new(WaitResult {
                 sent_at: now,
@@ -122,6 +124,11 @@ impl RawConnection {
             if matches!(error.cause(), Cause::ScriptMissing | Cause::ReadOnly) {
                 self.driver.close();
             }
+            // fred does this by itself.
+            if text == CLUSTER_DOWN {
+                self.refusal.get_or_init(|| text);
+                self.driver.close();
+            }
             error
         })?;
         *self.last_reply_at.lock_unpoisoned() = Instant::now();
@@ -137,6 +144,11 @@ impl RawConnection {
     /// Returns whether this socket was closed because the server lacked a script.
     pub fn has_missed_script(&self) -> bool {
         self.has_missed_script.load(Relaxed)
+    }
+
+    /// Returns the `CLUSTERDOWN` reply for which this socket was closed.
+    pub fn refusal(&self) -> Option<&str> {
+        self.refusal.get().map(String::as_str)
     }
 
     /// Returns whether this socket has ever sent `SSUBSCRIBE`.

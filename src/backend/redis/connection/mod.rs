@@ -128,6 +128,7 @@ impl Connection {
             history: history.clone(),
             loading: Mutex::new(loading),
             address: Mutex::default(),
+            is_cluster_down: AtomicBool::new(false),
             channel,
             listener,
             state: sender,

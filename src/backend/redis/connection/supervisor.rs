@@ -1,7 +1,7 @@
 //! The task that connects, checks the server's health, and reconnects.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -11,8 +11,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
+use crate::backend::redis::cluster_state;
 use crate::backend::redis::config::{Address, Discovery, RESPONSE_TIMEOUT, ServerConfig};
-use crate::backend::redis::driver::{CONNECT_TIMEOUT, Subscription};
+use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
+use crate::backend::redis::error::CLUSTER_DOWN;
 use crate::backend::redis::handshake::{self, HELLO, Loading};
 use crate::backend::redis::raw_connection::RawConnection;
 use crate::backend::redis::reauthenticate::keep_authenticated;
@@ -35,6 +37,8 @@ pub(super) struct Supervisor {
     pub loading: Mutex<Loading>,
     /// That of the latest socket.
     pub address: Mutex<Option<Address>>,
+    /// Whether the server is a cluster node that has refused all keys, and not recovered since.
+    pub is_cluster_down: AtomicBool,
 }
 
 impl Supervisor {
@@ -88,7 +92,7 @@ impl Supervisor {
     async fn serve(&self, config: &ServerConfig) -> BackendError {
         let loading = *self.loading.lock_unpoisoned();
         let handshake = handshake::establish(config, self.channel.as_deref(), loading);
-        let established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
+        let mut established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
             Ok(Ok(established)) => established,
             Ok(Err(error)) => return error,
             Err(_) => return BackendError::transient("connection timed out"),
@@ -102,6 +106,17 @@ impl Supervisor {
                  maxmemory-policy is {policy} (set it to noeviction)"
             );
         }
+        if self.is_cluster_down.load(SeqCst) {
+            let (raw, subscription) = (&established.connection, &mut established.subscription);
+            let recovery = tokio::select! {
+                recovery = self.wait_until_cluster_is_up(raw, config) => recovery,
+                // Waiters recheck after a reconnect, so they need none of these messages.
+                error = receive(subscription, drop) => Err(error),
+            };
+            if let Err(error) = recovery {
+                return error;
+            }
+        }
 
         let socket = Socket {
             raw: Arc::new(established.connection),
@@ -114,8 +129,9 @@ impl Supervisor {
         };
         let socket = Arc::new(socket);
         self.publish_socket(&socket);
+        let deliver = |message| (self.listener)(ConnectionEvent::Message(message));
         let error = tokio::select! {
-            error = self.deliver_messages(established.subscription) => error,
+            error = receive(&mut established.subscription, deliver) => error,
             error = self.monitor_health(&socket) => error,
             never = keep_authenticated(&socket.raw, config) => match never {},
             () = self.wait_until_subscribable(config), if established.is_subscription_pending => {
@@ -127,7 +143,33 @@ impl Supervisor {
         } else {
             Loading::IfMissing
         };
-        error
+        let refusal = socket.raw.refusal().or(established.subscription.refusal());
+        self.is_cluster_down.store(refusal == Some(CLUSTER_DOWN), SeqCst);
+        refusal.map_or(error, BackendError::transient)
+    }
+
+    /// Keeps requests away from a node that would refuse them, and gives callers its reason.
+    async fn wait_until_cluster_is_up(
+        &self,
+        raw: &RawConnection,
+        config: &ServerConfig,
+    ) -> Result<()> {
+        // The ACL allows the channel's name as a key. Other connections close with the main one.
+        let Some(key) = &self.channel else {
+            return Ok(());
+        };
+        let mut backoff = config.policy.backoff();
+        loop {
+            match raw.while_responsive(pin!(cluster_state::is_down(raw, key))).await {
+                Some(Ok(true)) => {}
+                Some(Err(error @ BackendError::Transient(_))) => return Err(error),
+                // If the server refuses the question, the next request has to find out.
+                Some(_) => return Ok(()),
+                None => return Err(BackendError::transient("request timed out")),
+            }
+            self.publish_failure(BackendError::transient(CLUSTER_DOWN).at(&config.address));
+            backoff.wait().await;
+        }
     }
 
     /// Returns once a full server accepts the subscription. Each attempt has its own socket, because
@@ -146,13 +188,6 @@ impl Supervisor {
                 return;
             }
         }
-    }
-
-    async fn deliver_messages(&self, mut subscription: Subscription) -> BackendError {
-        while let Some(message) = subscription.next().await {
-            (self.listener)(ConnectionEvent::Message(message));
-        }
-        BackendError::transient("connection lost")
     }
 
     /// Returns when the server stops replying, or is no longer the primary.
@@ -224,6 +259,14 @@ impl Supervisor {
         let error = self.history.error_for_callers(error);
         let _ = self.state.send_replace(Err(error));
     }
+}
+
+/// Passes messages to `deliver` until the connection is lost.
+async fn receive(subscription: &mut Subscription, deliver: impl Fn(Message)) -> BackendError {
+    while let Some(message) = subscription.next().await {
+        deliver(message);
+    }
+    BackendError::transient("connection lost")
 }
 
 /// Tells a slow server from a broken socket: the overdue reply arrives before a new connection is

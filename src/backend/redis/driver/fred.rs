@@ -79,6 +79,8 @@ pub struct Subscription {
     io_task: ConnectHandle,
     /// Completes if the I/O task is stuck behind a blocked worker.
     stranded: BoxFuture<'static, ()>,
+    /// The error with which the I/O task has ended.
+    failure: Option<Error>,
 }
 
 impl Driver {
@@ -103,6 +105,7 @@ impl Driver {
             messages,
             io_task,
             stranded,
+            failure: None,
         };
         let driver = Self {
             client,
@@ -243,13 +246,22 @@ impl Subscription {
     pub async fn next(&mut self) -> Option<Message> {
         let message = tokio::select! {
             message = self.messages.next() => message?,
-            _ = &mut self.io_task => return None,
+            result = &mut self.io_task => {
+                self.failure = result.ok().and_then(Result::err);
+                return None;
+            }
             () = &mut self.stranded => return None,
         };
         Some(Message {
             channel: message.channel.to_string(),
             payload: message.value.into_string().unwrap_or_default(),
         })
+    }
+
+    /// Returns the `CLUSTERDOWN` reply at which fred has closed the connection. The command that
+    /// caused it gets no reason.
+    pub fn refusal(&self) -> Option<&str> {
+        Some(self.failure.as_ref()?.details()).filter(|text| text.starts_with("CLUSTERDOWN"))
     }
 }
 
@@ -403,5 +415,8 @@ fn flatten(frame: Resp3Frame, lines: &mut Strings) -> Result<(), String> {
 }
 
 fn error_text(error: Error) -> String {
+    if error.is_canceled() {
+        return "connection lost".to_owned();
+    }
     error.details().to_owned()
 }

@@ -149,6 +149,11 @@ impl Driver {
 }
 
 impl Subscription {
+    /// Returns the reply at which the driver has closed the connection. This one never does.
+    pub fn refusal(&self) -> Option<&str> {
+        None
+    }
+
     /// Returns the next message, or `None` if the connection was lost.
     pub async fn next(&mut self) -> Option<Message> {
         loop {

@@ -1,0 +1,73 @@
+//! A cluster node that replies `CLUSTERDOWN`, after which fred always closes its connection.
+
+use lockwright::{Client, LockError};
+
+use crate::Result;
+use crate::support::cluster::Cluster;
+use crate::support::logs;
+use crate::support::time::{eventually, with_timeout};
+
+async fn connect(cluster: &Cluster) -> Result<Client> {
+    let url = cluster.url() + "?lease=60s&unavailable_after=3s";
+    Ok(crate::clients::connect_patiently(Client::connect(url)).await)
+}
+
+/// Asserts that locking `a` fails with `reason`, without a connection for each attempt.
+async fn assert_unavailable(cluster: &Cluster, client: &Client, reason: &str) {
+    let mut admin = cluster.nodes[0].connection();
+    let mut connections = || {
+        let stats = admin.ok(&["INFO", "stats"]).text();
+        let count = stats.lines().find_map(|it| it.strip_prefix("total_connections_received:"));
+        count.expect("a count").parse::<u64>().expect("a number")
+    };
+    let before = connections();
+    let result = client.lock("a").lock().await;
+    assert!(
+        matches!(&result, Err(LockError::Unavailable(text)) if text.contains(reason)),
+        "{result:?}"
+    );
+    let opened = connections() - before;
+    assert!(opened <= 3, "{opened} new connections");
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn node_that_is_down_is_reported_once_with_its_reason() -> Result {
+    const REASON: &str = "CLUSTERDOWN The cluster is down";
+    let cluster = Cluster::start(1, 0).await;
+    let _collecting = logs::collect();
+    let client = connect(&cluster).await?;
+    let guard = client.lock("held").await?;
+    cluster.set("cluster-require-full-coverage yes");
+    cluster.ok(0, "CLUSTER DELSLOTS 0");
+    let has_state = |state| cluster.ok(0, "CLUSTER INFO").text().contains(state);
+    eventually("the outage", || has_state("cluster_state:fail")).await;
+    assert_unavailable(&cluster, &client, REASON).await;
+
+    cluster.ok(0, "CLUSTER ADDSLOTS 0");
+    eventually("the recovery", || has_state("cluster_state:ok")).await;
+    with_timeout("the lock", client.lock("a").lock()).await?.unlock().await?;
+    guard.unlock().await?;
+    let mut lines = logs::thread_lines();
+    lines.retain(|line| line.contains("lockwright::connection"));
+    assert!(
+        matches!(&lines[..], [down, up] if down.contains(REASON) && up.contains("connected to")),
+        "{lines:#?}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn unassigned_slot_does_not_disturb_other_locks() -> Result {
+    let cluster = Cluster::start(1, 0).await;
+    let client = connect(&cluster).await?;
+    let slot = cluster.slot_of("a");
+    cluster.ok(0, &format!("CLUSTER DELSLOTS {slot}"));
+    assert_unavailable(&cluster, &client, "CLUSTERDOWN Hash slot not served").await;
+    client.lock("b").await?.unlock().await?;
+
+    cluster.ok(0, &format!("CLUSTER ADDSLOTS {slot}"));
+    with_timeout("the lock", client.lock("a").lock()).await?.unlock().await?;
+    Ok(())
+}
