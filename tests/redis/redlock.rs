@@ -16,7 +16,7 @@ use crate::support::progress::count_reaches;
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::redlock::aged_proxy;
 use crate::support::server::Server;
-use crate::support::time::{TEST_TIMEOUT, eventually, time_without_stalls, with_timeout};
+use crate::support::time::{TEST_TIMEOUT, eventually, time_without_stalls, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// For servers that have to be up for one lease. A vote is then valid for less than a second.
@@ -481,4 +481,48 @@ async fn owner_that_queued_behind_a_vote_still_reenters() -> Result {
     let inner = owner.scope(client.lock("a").max_hold(60 * SECOND).lock());
     with_timeout("the re-entry", inner).await?.unlock().await?;
     Ok(outer.unlock().await?)
+}
+
+/// Waits until every server has renewed its vote for `name` to the full lease.
+async fn wait_for_full_lease(servers: &[Server], name: &str) -> Result {
+    for server in servers {
+        let observer = Client::connect(server.url()).await?;
+        with_timeout("the full lease", async {
+            loop {
+                let locks = observer.inspect(name).await?;
+                let mut holders = locks.iter().flat_map(|lock| &lock.holders);
+                if holders.any(|holder| holder.left > Some(LEASE / 2)) {
+                    return anyhow::Ok(());
+                }
+                sleep(10 * MILLI).await;
+            }
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// The holder cannot reach one server, where its holds therefore remain for a lease.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn hold_that_remains_on_a_minority_does_not_block_others() -> Result {
+    let scenario = async |unreachable: usize| {
+        let (servers, proxies, [holder, other]) = start_quorum(LEASE).await?;
+        let guards = [holder.lock("a").await?, holder.rw_lock("b").read().await?];
+        for name in ["a", "b"] {
+            wait_for_full_lease(&servers, name).await?;
+        }
+        partition(&proxies[0][unreachable]);
+        let token = guards[0].token();
+        try_join_all(guards.map(|guard| guard.unlock())).await?;
+
+        let both = try_join_all([other.lock("a").lock(), other.rw_lock("b").write().lock()]);
+        let guards = within(10 * SECOND, both).await?;
+        assert!(guards[0].token() > token);
+        assert!(holder.lock("a").try_lock().await?.is_none());
+        try_join_all(guards.into_iter().map(|guard| guard.unlock())).await?;
+        anyhow::Ok(())
+    };
+    try_join_all([0, 1].map(scenario)).await?;
+    Ok(())
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::leftovers;
 use super::member::Member;
 use super::voting::Members;
 use crate::protocol::{BackendError, Grant, Operation, Reply, Request, Result, TokenHint};
@@ -42,8 +43,16 @@ pub async fn acquire(members: &Members, operation: Operation, request: &Request)
     let mut errors = Vec::new();
     let candidates = members.candidates();
     for (index, member) in candidates.iter().enumerate() {
-        match timeout(vote_timeout, member.backend.call(operation, &request)).await {
-            Ok(Ok(Reply::Granted(vote))) => votes.push(vote),
+        let reply = timeout(vote_timeout, member.backend.call(operation, &request)).await;
+        let is_blocked_by_leftovers = operation != Operation::Reenter
+            && matches!(reply, Ok(Ok(Reply::Queued { .. } | Reply::Busy)))
+            && timeout(vote_timeout, leftovers::block(members, member, &request)).await == Ok(true);
+        match reply {
+            _ if is_blocked_by_leftovers => {}
+            Ok(Ok(Reply::Granted(vote))) => {
+                member.leftovers.on_granted(&request.lock);
+                votes.push(vote);
+            }
             Ok(Ok(queued @ Reply::Queued { .. })) => return Ok(queued),
             Ok(Ok(rejection)) => {
                 for member in members.all() {

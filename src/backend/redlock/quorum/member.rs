@@ -8,6 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::time::sleep;
 
 use super::backlog::Backlog;
+use super::leftovers::Leftovers;
 use crate::protocol::{Backend, BackendHandle, CloseSignal, Event, Operation, Request};
 use crate::runtime;
 
@@ -17,6 +18,7 @@ const REVOCATION_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Member {
     pub backend: Arc<dyn Backend>,
+    pub leftovers: Leftovers,
     backlog: Arc<Backlog>,
     close_signal: CloseSignal,
 }
@@ -38,6 +40,7 @@ impl Member {
         spawn(close_signal, forward);
         Self {
             backend,
+            leftovers: Leftovers::default(),
             backlog,
             close_signal: close_signal.clone(),
         }

@@ -4,7 +4,8 @@
 //! held. They therefore share one FIFO queue instead of splitting the vote and retrying.
 //!
 //! Waiting cannot deadlock. A vote starts with the short handoff lease, and a client that is queued
-//! at one member does not refresh its votes at later members, so those expire.
+//! at one member does not refresh its votes at later members, so those expire. A member that
+//! has missed a release is passed over: see `leftovers.rs`.
 //!
 //! Start with `acquire.rs`; `hold.rs` renews and releases. The simulation compiles this folder on
 //! its own, so it may import only `protocol`, `sync`, `clock` and `error`.
@@ -13,6 +14,7 @@ mod acquire;
 mod backlog;
 mod hold;
 mod inspect;
+mod leftovers;
 mod member;
 mod voting;
 
