@@ -58,6 +58,7 @@ mod with_e20b9cf {
     }
 }
 
+#[cfg(feature = "older-releases")]
 mod with_ada51ee {
     both_directions!(common, ada51ee, "scenarios.rs");
     both_directions!(added_earlier, ada51ee, "scenarios_e20b9cf.rs");
@@ -86,6 +87,41 @@ mod with_ada51ee {
 
     mod volume_leases {
         both_directions!(caches, ada51ee, "volume_leases.rs");
+        use caches::run;
+        on_backends!(redis, postgres, mysql);
+    }
+}
+
+mod with_a7b18e9 {
+    both_directions!(common, a7b18e9, "scenarios.rs");
+    both_directions!(since_e20b9cf, a7b18e9, "scenarios_e20b9cf.rs");
+    both_directions!(since_ada51ee, a7b18e9, "scenarios_ada51ee.rs");
+    both_directions!(added, a7b18e9, "scenarios_a7b18e9.rs");
+    on_backends!(
+        redis,
+        redis_cluster,
+        redisson,
+        redisson_cluster,
+        postgres,
+        mysql,
+        etcd,
+        zookeeper
+    );
+
+    async fn run(url: &str) -> anyhow::Result<()> {
+        common::run(url).await?;
+        since_e20b9cf::run(url).await?;
+        since_ada51ee::run(url).await?;
+        added::run(url).await
+    }
+
+    mod many_readers {
+        use a7b18e9 as released;
+        include!("many_readers.rs");
+    }
+
+    mod volume_leases {
+        both_directions!(caches, a7b18e9, "volume_leases.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
     }

@@ -1,7 +1,8 @@
 //! Pins the released API: signatures, trait implementations, error variants, JSON keys and
 //! behaviour, but not message wording. A change that needs an edit here is breaking.
 //!
-//! The modules `e20b9cf` and `ada51ee` cover what those releases added. The others cover a99aae2.
+//! The modules `e20b9cf`, `ada51ee` and `a7b18e9` cover what those releases added. The others cover
+//! a99aae2.
 
 /// Checks at compile time that each type satisfies the bounds.
 macro_rules! implements {
@@ -11,6 +12,7 @@ macro_rules! implements {
     }};
 }
 
+mod a7b18e9;
 mod ada51ee;
 mod bounds;
 mod client;
@@ -112,6 +114,7 @@ fn check_released_api(url: String) -> TestResult {
         step(primitives::fenced(&target, &a, &b)).await?;
         e20b9cf::check(&target, &a, &b).await?;
         ada51ee::check(&target, &a, &b).await?;
+        a7b18e9::check(&target, &a, &b).await?;
         step(client::inspection(&target, &a, &b)).await?;
         step(client::hidden(&target, &a, &b)).await?;
         step(client::closing(&target, &a, &b)).await

@@ -13,7 +13,7 @@ use crate::*;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_lockwright");
 
-fn command(server: &Server, args: &str) -> Command {
+pub fn command(server: &Server, args: &str) -> Command {
     let mut command = Command::new(PROGRAM);
     command
         .args(args.split(' '))
@@ -23,22 +23,26 @@ fn command(server: &Server, args: &str) -> Command {
     command
 }
 
-async fn stdout_of(command: &mut Command) -> TestResult<String> {
+pub async fn stdout_of(command: &mut Command) -> TestResult<String> {
     let output = with_timeout("the command", command.output()).await?;
     assert!(output.status.success(), "{output:?}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
+pub async fn get(address: &str, route: &str) -> TestResult<Value> {
+    let mut stream = TcpStream::connect(address).await?;
+    let request = format!("GET {route} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let (_, body) = response.split_once("\r\n\r\n").ok_or("no body")?;
+    Ok(serde_json::from_str(body)?)
+}
+
 /// Polls a route of the dashboard until its scan has found a deadlock.
 async fn scan_with_deadlock(address: &str, route: &str) -> TestResult<Value> {
     loop {
-        let mut stream = TcpStream::connect(address).await?;
-        let request = format!("GET {route} HTTP/1.0\r\nHost: localhost\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await?;
-        let (_, body) = response.split_once("\r\n\r\n").ok_or("no body")?;
-        let scan: Value = serde_json::from_str(body)?;
+        let scan = get(address, route).await?;
         if scan["deadlocks"][0].is_object() {
             return Ok(scan);
         }

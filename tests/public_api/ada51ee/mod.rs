@@ -1,7 +1,7 @@
 //! What the release ada51ee added, except `cli_support`, which is exempt from semantic versioning.
 
 #[cfg(feature = "cli")]
-mod cli;
+pub mod cli;
 mod signatures;
 mod values;
 
