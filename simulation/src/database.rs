@@ -15,6 +15,8 @@ pub struct Database {
     pub allocations_left: Option<usize>,
     /// Whether `HGETALL` keeps the order of insertion, as Redis does only for a small hash.
     pub has_ordered_hashes: bool,
+    /// Models Dragonfly, whose `TIME` has integers where that of Redis has strings.
+    pub has_integer_time: bool,
     /// Channels that have a subscriber.
     pub subscriptions: BTreeSet<String>,
     pub keys: BTreeMap<String, Entry>,
@@ -91,7 +93,7 @@ impl Database {
             self.commands_on_emptied_keys.push(command.clone());
         }
         let reply = match args[..] {
-            ["TIME"] => Reply::array([self.now_us / 1_000_000, self.now_us % 1_000_000]),
+            ["TIME"] => self.time(),
             ["PUBLISH", channel, payload] => {
                 self.published.push(Message {
                     channel: channel.to_owned(),
@@ -109,6 +111,15 @@ impl Database {
         };
         self.commands.push(command);
         Ok(reply)
+    }
+
+    fn time(&self) -> Reply {
+        let parts = [self.now_us / 1_000_000, self.now_us % 1_000_000];
+        if self.has_integer_time {
+            Reply::Array(parts.map(|part| Reply::Integer(part as usize)).into())
+        } else {
+            Reply::array(parts)
+        }
     }
 
     fn subscriber_count(&self, channel: &str) -> Reply {

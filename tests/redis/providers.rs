@@ -26,9 +26,17 @@ const ELASTICACHE_SERVERLESS: Provider = Provider {
     },
 };
 
-/// Keys must be declared. As in Lua 5.4, `min` and `max` do not convert strings.
+/// Keys must be declared. As in Lua 5.4, `min` and `max` do not convert strings. `TIME` and `ZSCORE`
+/// reply with numbers instead of strings, and `TIME` has whole milliseconds.
 const DRAGONFLY: Provider = Provider {
-    lua: "local math = { floor = math.floor }
+    lua: "local real = redis
+      local redis = setmetatable({}, { __index = real })
+      function redis.call(command, ...)
+        local reply = real.call(command, ...)
+        if command == 'TIME' then return { tonumber(reply[1]), reply[2] - reply[2] % 1000 } end
+        return command == 'ZSCORE' and reply and tonumber(reply) or reply
+      end
+      local math = { floor = math.floor }
       function math.min(a, b) return b < a and b or a end
       function math.max(a, b) return a < b and b or a end
       local function check(command, key)

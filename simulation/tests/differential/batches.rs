@@ -48,6 +48,7 @@ fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_scri
     println!("LOCKWRIGHT_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
     let (mut batched, mut reference) = (Server::default(), Server::default());
+    batched.db.has_integer_time = seed % 2 == 1;
     while !calls.is_empty() {
         let max_length = [4, 4, 12, 80][rng.usize(..4)];
         let length = rng.usize(1..=max_length).min(calls.len());

@@ -5,5 +5,6 @@ mod expiry;
 mod partial_writes;
 mod readers;
 mod real_redis;
+mod reply_types;
 mod script_versions;
 mod workload;

@@ -6,8 +6,8 @@ use std::fs;
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
-use crate::partial_writes;
 use crate::workload::{self, Coverage, canonical};
+use crate::{partial_writes, reply_types};
 
 /// Reads a file that `scripts/extract-release` has taken from the git history.
 fn released_file(path: &str) -> String {
@@ -29,6 +29,10 @@ fn joined(release: &str) -> String {
 
 fn v3() -> String {
     joined("ada51ee")
+}
+
+fn v4() -> String {
+    joined("a7b18e9")
 }
 
 /// Returns version 1 with the three rules that later versions have added.
@@ -122,8 +126,30 @@ fn version_3_is_interchangeable() {
 
 #[test]
 #[ignore = "needs the git history"]
+fn version_4_is_interchangeable() {
+    assert_interchangeable(&v4());
+}
+
+#[test]
+#[ignore = "needs the git history"]
 fn version_3_transfers_and_resizes_alike() {
-    let script = v3_with_current_rules();
+    assert_transfers_and_resizes_alike(&v3_with_current_rules());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_4_transfers_and_resizes_alike() {
+    assert_transfers_and_resizes_alike(&v4());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+#[should_panic(expected = "attempt to get length")]
+fn detects_that_version_4_needs_the_time_as_strings() {
+    reply_types::compare_time_replies(0, &v4());
+}
+
+fn assert_transfers_and_resizes_alike(script: &str) {
     for seed in seeds(3) {
         println!("LOCKWRIGHT_SEED={seed}");
         let (mut released, mut current) = (Server::default(), Server::default());
@@ -131,7 +157,7 @@ fn version_3_transfers_and_resizes_alike() {
         workload::add_transfers_and_resizes(seed, &mut calls);
         for call in calls {
             let reply = call.run(&mut current, LOCK_SCRIPT);
-            assert_eq!(call.run(&mut released, &script), reply, "{call:?}");
+            assert_eq!(call.run(&mut released, script), reply, "{call:?}");
             assert_eq!(released.db.keys, current.db.keys, "{call:?}");
         }
     }

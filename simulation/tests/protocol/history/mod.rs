@@ -83,6 +83,9 @@ impl<'a> History<'a> {
             .map(|id| Process::new(Client::new(format!("c{id}"), lease, bug), &mut rng))
             .collect();
         processes.truncate(rng.usize(2..5));
+        let mut server = Server::default();
+        // Independent of the scenario, which follows the lowest bits of the seed.
+        server.db.has_integer_time = seed.count_ones() % 2 == 1;
         Self {
             script,
             kind,
@@ -95,7 +98,7 @@ impl<'a> History<'a> {
             now: 0,
             events: BTreeMap::new(),
             last_sequence: 0,
-            server: Server::default(),
+            server,
             server_clock_offset: START_TIME_US,
             replica: BTreeMap::new(),
             processes,

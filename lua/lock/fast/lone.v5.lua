@@ -21,7 +21,8 @@ if not KEYS[3] then
     lone_read = hash
     if not last_token or not hash[3] and hash[1] == 'token' and #last_token == 16 then
       local time, floor = call('TIME'), ARGV[4]
-      local token = time[1] .. (#time[2] == 6 and time[2] or ('00000'):sub(#time[2]) .. time[2])
+      local micros = time[2] .. '' -- an integer on Dragonfly
+      local token = time[1] .. (#micros == 6 and micros or ('00000'):sub(#micros) .. micros)
       -- Numbers with equally many digits compare like their text. A negative floor has one more.
       if #token == 16 and (floor == '0' or #floor == 16 and floor <= token)
         and (not last_token or (tonumber(last_token) or math.huge) + TOKENS_PER_GRANT <= token + 0) then
