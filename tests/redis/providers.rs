@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use lockwright::{Client, ConnectError, LockError};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{command, connect, redisson_url};
@@ -259,6 +261,32 @@ async fn server_without_resp3_is_refused() {
             );
         }
     }
+}
+
+/// twemproxy closes the connection at any command that it does not know.
+#[tokio::test]
+async fn proxy_that_closes_the_connection_at_hello_is_named() -> Result {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("redis://{}", listener.local_addr()?);
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            tokio::spawn(async move { client.read(&mut [0; 1024]).await });
+        }
+    });
+    let client = Client::connect(url).lazy()?;
+    // On a slow machine, a ping can time out before the first attempt has failed.
+    with_timeout("the likely cause", async {
+        loop {
+            let error = client.ping().await.expect_err("no server replies");
+            assert!(matches!(error, LockError::Unavailable(_)), "{error:?}");
+            println!("{error}");
+            if error.to_string().contains("twemproxy") {
+                return Ok(());
+            }
+            tokio::time::sleep(SECOND / 20).await;
+        }
+    })
+    .await
 }
 
 /// Redis 8.8 refuses `SUBSCRIBE` when it is full. The mock does so for earlier versions.

@@ -158,6 +158,19 @@ pub fn error_code(text: &str) -> &str {
     strip_script_location(text).split(' ').next().unwrap_or_default()
 }
 
+/// Returns whether a classified error says that the other side has closed the connection.
+pub fn is_closed_connection(error: &BackendError) -> bool {
+    const SIGNS: &[&str] = &[
+        "broken pipe",
+        "reset by peer",
+        "connection lost",
+        "closed",
+        "end of file",
+    ];
+    matches!(error, BackendError::Transient(_))
+        && contains_any(&error.to_string().to_lowercase(), SIGNS)
+}
+
 /// Returns whether the client has rejected the server's certificate.
 #[cfg(feature = "any-tls")]
 pub fn is_certificate_error(text: &str) -> bool {

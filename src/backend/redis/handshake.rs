@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Subscription;
-use super::error::UNSUPPORTED_VERSION;
+use super::error::{UNSUPPORTED_VERSION, is_closed_connection};
 use super::raw_connection::RawConnection;
 use super::scripts;
 use crate::protocol::{BackendError, Cause, Result};
@@ -54,7 +54,7 @@ pub async fn establish(
     if is_subscription_pending {
         connected = RawConnection::connect(config, &[]).await;
     }
-    let (connection, subscription) = connected?;
+    let (connection, subscription) = connected.map_err(explain_closed_connection)?;
     if loading == Loading::Trusted {
         return Ok(Established {
             connection,
@@ -104,6 +104,18 @@ pub async fn establish(
         is_subscription_pending,
         has_shard_channels: !is_older_than(&hello, SHARD_CHANNELS_VERSION),
         eviction_policy: info_field(&memory, "maxmemory_policy").map(str::to_owned),
+    })
+}
+
+/// The error stays transient, because a load balancer does the same while its server is down.
+fn explain_closed_connection(error: BackendError) -> BackendError {
+    if !is_closed_connection(&error) {
+        return error;
+    }
+    error.map_message(|_| {
+        "the connection was closed during the handshake; if that persists, the likely cause is a \
+         proxy without RESP3, such as twemproxy, or a port that requires TLS"
+            .to_owned()
     })
 }
 
