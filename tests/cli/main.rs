@@ -21,6 +21,7 @@ mod run;
 mod run_descendants;
 mod run_flock;
 mod run_jobs;
+mod run_service;
 mod slots;
 
 const MILLI: Duration = Duration::from_millis(1);

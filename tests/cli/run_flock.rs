@@ -1,5 +1,7 @@
 //! `lockwright run` with the arguments of `flock`.
 
+use tempfile::TempDir;
+
 use crate::Result;
 use crate::harness::{Fixture, Outcome};
 
@@ -65,6 +67,81 @@ async fn ambiguous_forms_are_refused() -> Result {
         let outcome = run(&fixture, args).await?;
         outcome.assert_error(125, message);
         assert_eq!(outcome.stdout, "");
+    }
+    Ok(())
+}
+
+/// Creates a directory with the executable script `name`.
+fn directory_with_script(name: &str, text: &str) -> Result<TempDir> {
+    let directory = tempfile::tempdir()?;
+    // Written by another process. A file that this one has open while it forks cannot be executed.
+    let status = std::process::Command::new("sh")
+        .args([
+            "-c",
+            r#"printf %s "$1" > "$0" && chmod +x "$0""#,
+            name,
+            text,
+        ])
+        .current_dir(&directory)
+        .status()?;
+    assert!(status.success());
+    Ok(directory)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
+    let fixture = Fixture::new().await?;
+    let directory = directory_with_script("remote", "#!/bin/sh\necho remotely \"$@\"\n")?;
+    let run = async |args: &str| {
+        let mut command = fixture.command("run");
+        Outcome::of(command.args(args.split(' ')).current_dir(&directory).spawn()?).await
+    };
+    for names in [
+        "/run/a.lock ./remote web1",
+        "/var/lock/a env web1",
+        "./a /usr/bin/env",
+        "a.lock env",
+    ] {
+        let outcome = run(&format!("-n {names} -- echo locally")).await?;
+        let (file, wrapper) = names.split_once(' ').expect("two names");
+        outcome.assert_error(125, &format!("`{file} -- {wrapper} -- ...`"));
+        outcome.assert_error(125, "To lock every name");
+        assert_eq!(outcome.stdout, "");
+    }
+    for (args, output) in [
+        (
+            "/run/a.lock -- ./remote web1 -- job",
+            "remotely web1 -- job\n",
+        ),
+        ("env /run/a.lock -- echo locally", "locally\n"),
+        ("report sync -- echo locally", "locally\n"),
+        ("remote sync -- echo locally", "locally\n"),
+        ("tenant/7 sync -- echo locally", "locally\n"),
+        ("/run/a.lock /run/b.lock -- echo locally", "locally\n"),
+        ("/run/a.lock /tmp -- echo locally", "locally\n"),
+        ("--any /run/a.lock env -- echo locally", "locally\n"),
+    ] {
+        assert_eq!(run(args).await?.assert_code(0).stdout, output, "{args}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn script_without_an_interpreter_line_runs_in_the_shell() -> Result {
+    let fixture = Fixture::new().await?;
+    let script = r#"echo "$LOCKWRIGHT_NAME|$1|$2"; exit 7"#;
+    let directory = directory_with_script("plain.sh", script)?;
+    let path = format!("{}:/usr/bin:/bin", directory.path().display());
+    for program in ["./plain.sh", "plain.sh"] {
+        let mut command = fixture.command("run -n a");
+        command
+            .args([program, "--all", "$b c"])
+            .current_dir(&directory)
+            .env("PATH", &path);
+        let outcome = Outcome::of(command.spawn()?).await?;
+        assert_eq!(outcome.assert_code(7).stdout, "a|--all|$b c\n");
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use lockwright::{Client, Guard, Lock, TicketInfo, cli_support};
 use tokio::time::{Instant, timeout};
 
 use super::ancestors::{Ancestors, NameGroup};
+use super::flock;
 use super::held::HeldLocks;
 use super::tokens::NameTokens;
 use crate::exit::{self, CliError, Result};
@@ -61,6 +62,15 @@ pub struct LockArgs {
 }
 
 impl LockArgs {
+    /// Fails if the names look like the start of a command. `flock` has no `--any`.
+    pub fn check_names(&self) -> Result<()> {
+        if self.any {
+            Ok(())
+        } else {
+            flock::reject_wrapper(&self.names)
+        }
+    }
+
     /// Re-enters the names that an ancestor holds, and then acquires the others.
     pub async fn acquire(&self, client: &Client, ancestors: &Ancestors) -> Result<HeldLocks> {
         if self.names.len() > 1 && (self.read || self.write || self.permits.is_some()) {

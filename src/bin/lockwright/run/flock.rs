@@ -4,6 +4,9 @@ use std::ffi::OsString;
 
 use clap::{ArgAction, Command};
 
+use super::program;
+use crate::exit::{self, CliError, Result};
+
 /// Adapts the `run` subcommand to `arguments`. Without a `--`, nothing can tell a second name from
 /// the command, so the command starts at the first word after the name that is not an option.
 pub fn adapt(cli: Command, arguments: &[OsString]) -> Command {
@@ -16,6 +19,29 @@ pub fn adapt(cli: Command, arguments: &[OsString]) -> Command {
                 command.last(false).trailing_var_arg(true)
             })
     })
+}
+
+/// Refuses the names in a line such as `/run/a.lock ssh host -- reboot`. Its author means the `--`
+/// for `ssh`, and would reboot this machine.
+pub fn reject_wrapper(names: &[String]) -> Result<()> {
+    match names {
+        [file, wrapper, ..] if is_lock_file(file) && program::exists(wrapper) => {
+            let message = format!(
+                "nothing was run: {wrapper:?} is a program, but every word before the first -- is a \
+                 lock's name. To run it under the lock, write `{file} -- {} -- ...`. To lock every \
+                 name, start with one that is not a path, or nest two runs",
+                names[1..].join(" ")
+            );
+            Err(CliError::new(exit::ERROR, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A slash alone is no evidence, because names such as `tenant/7` are common.
+fn is_lock_file(name: &str) -> bool {
+    ["/", "./", "../", "~/"].iter().any(|start| name.starts_with(start))
+        || [".lock", ".lck", ".lockfile", ".pid"].iter().any(|end| name.ends_with(end))
 }
 
 /// Returns the command that `-c` stands for.

@@ -16,8 +16,16 @@ use crate::output;
 /// How long descendants can outlive the command before the wait is reported.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
+/// The processes to which a signal that stops the command is forwarded.
+#[derive(Clone, Copy)]
+pub enum SignalScope {
+    Tree,
+    Command,
+}
+
 pub struct Job {
     pub tree: ProcessTree,
+    scope: SignalScope,
     child: Child,
     started: Instant,
     is_interrupted: bool,
@@ -25,10 +33,11 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn new(child: Child, mut tree: ProcessTree) -> Self {
+    pub fn new(child: Child, mut tree: ProcessTree, scope: SignalScope) -> Self {
         tree.root = child.id();
         Self {
             tree,
+            scope,
             child,
             started: Instant::now(),
             is_interrupted: false,
@@ -46,7 +55,10 @@ impl Job {
             // A shell's background jobs ignore SIGINT and SIGQUIT.
             self.tree.signal(Signal::TERM);
         } else if !signals::was_sent_by_terminal(signal, self.started) {
-            self.tree.signal(signal);
+            match self.scope {
+                SignalScope::Command if self.tree.root.is_some() => self.tree.signal_root(signal),
+                _ => self.tree.signal(signal),
+            }
         }
         self.is_interrupted = true;
     }

@@ -18,6 +18,7 @@ use crate::{duration, output};
 use acquire::LockArgs;
 use ancestors::Ancestors;
 use held::HeldLocks;
+use job::SignalScope;
 use signals::Signals;
 use slot::{Schedule, SlotArgs};
 
@@ -28,6 +29,7 @@ pub mod flock;
 mod held;
 mod job;
 mod process_tree;
+mod program;
 mod signals;
 mod slot;
 mod supervisor;
@@ -87,6 +89,9 @@ pub struct Run {
     /// Terminate the command after this long: SIGTERM first, and SIGKILL up to one lease later
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_hold: Option<Duration>,
+    /// Forward signals only to the command, so that it can let its children finish
+    #[arg(long)]
+    signal_command_only: bool,
 }
 
 /// The outcome of the wait for the locks.
@@ -98,6 +103,7 @@ enum Admission {
 
 impl Run {
     pub async fn execute(self, url: &str) -> Result<exit::Code> {
+        self.lock.check_names()?;
         let scheduled = self.slot.date()?;
         let mut signals = Signals::install()?;
         let client = tokio::select! {
@@ -124,7 +130,7 @@ impl Run {
                 if !self.lock.quiet {
                     output::report(&notice);
                 }
-                return Ok(exit::SUCCESS);
+                return Ok(self.slot.skip_exit_code);
             }
         };
 
@@ -137,7 +143,13 @@ impl Run {
             .env("LOCKWRIGHT_TOKEN", locks.token().to_string());
         locks.tokens.export(&mut command);
         ancestors.export(&locks.owner, &mut command);
-        let outcome = supervisor::supervise(command, &locks, self.max_hold, &mut signals).await;
+        let scope = if self.signal_command_only {
+            SignalScope::Command
+        } else {
+            SignalScope::Tree
+        };
+        let outcome =
+            supervisor::supervise(command, &locks, self.max_hold, &mut signals, scope).await;
 
         let release_limit = signals.has_seen_sigterm().then_some(RELEASE_AFTER_SIGTERM);
         let interrupted = async {

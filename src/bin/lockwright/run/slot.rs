@@ -13,12 +13,15 @@ use crate::slots::{SlotDate, is_in_future, reset_command};
 pub struct SlotArgs {
     /// Run only if the command has not yet succeeded for this scheduled time or a later one: Unix
     /// seconds, a date, or a time such as 2027-03-01T03:00+01:00. Without an offset, it is in UTC
-    #[arg(long, value_name = "TIME", value_parser = SlotDate::parse)]
+    #[arg(long, value_name = "TIME", value_parser = SlotDate::parse, group = "schedule")]
     slot: Option<SlotDate>,
     /// Like --slot, with the current time rounded down to a multiple of this period, in UTC. The
     /// run may start up to 5s early
-    #[arg(long, value_name = "DURATION", value_parser = parse_period, conflicts_with = "slot")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_period, group = "schedule")]
     every: Option<Duration>,
+    /// The exit code if the command is skipped, because its slot is already completed
+    #[arg(long, value_name = "CODE", default_value_t = exit::SUCCESS, requires = "schedule")]
+    pub skip_exit_code: exit::Code,
 }
 
 impl SlotArgs {

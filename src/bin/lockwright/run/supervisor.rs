@@ -1,18 +1,17 @@
 //! Runs the command, and terminates it before the lease expires.
 
-use std::io::ErrorKind;
 use std::time::Duration;
 
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::{Instant, sleep_until};
 
-use super::exit_code;
 use super::held::HeldLocks;
-use super::job::Job;
+use super::job::{Job, SignalScope};
 use super::process_tree::ProcessTree;
 use super::signals::Signals;
 use super::watchdog::Watchdog;
-use crate::exit::{self, CliError, Result};
+use super::{exit_code, program};
+use crate::exit::{self, Result};
 use crate::output;
 
 const DEFAULT_MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -23,13 +22,14 @@ pub async fn supervise(
     locks: &HeldLocks,
     max_hold: Option<Duration>,
     signals: &mut Signals,
+    scope: SignalScope,
 ) -> Result<exit::Code> {
     let hold_deadline = Instant::now() + max_hold.unwrap_or(DEFAULT_MAX_HOLD);
     let tree = ProcessTree::mark(&mut command);
     // Armed first, so that the command never runs unwatched.
     let mut watchdog = Watchdog::spawn(&tree)?;
     watchdog.arm(&tree, locks.remaining()).await;
-    let mut job = Job::new(spawn(&mut command)?, tree);
+    let mut job = Job::new(program::spawn(&mut command)?, tree, scope);
 
     let mut lease = Duration::ZERO;
     loop {
@@ -80,15 +80,4 @@ fn termination_reason(
     } else {
         Some("was lost (its lease expired, it was force-released, or the backend lost data)")
     }
-}
-
-fn spawn(command: &mut Command) -> Result<Child> {
-    command.spawn().map_err(|error| {
-        let code = match error.kind() {
-            ErrorKind::NotFound => exit::COMMAND_NOT_FOUND,
-            _ => exit::COMMAND_NOT_EXECUTABLE,
-        };
-        let program = command.as_std().get_program();
-        CliError::new(code, format!("cannot run {program:?}: {error}"))
-    })
 }
