@@ -329,3 +329,54 @@ on_service!(
     zookeeper,
     "needs ZooKeeper"
 );
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn skip_can_have_its_own_exit_code() -> Result {
+    let fixture = Fixture::new().await?;
+    let run = "run -q --slot 2025-03-01 --skip-exit-code 9 a -- echo ran";
+    assert_eq!(fixture.run(run).await?.assert_code(0).stdout, "ran\n");
+    let skipped = fixture.run(run).await?;
+    assert_eq!(skipped.assert_code(9).stdout.clone() + &skipped.stderr, "");
+    assert!(!runs(&fixture, "a -E 9 --slot 2025-03-01").await?);
+    let unscheduled = fixture.run("run --skip-exit-code 9 a -- echo ran").await?;
+    unscheduled.assert_error(125, "--slot");
+    Ok(())
+}
+
+async fn assert_record_can_be_deleted(fixture: &Fixture, url: &str) -> Result {
+    let client = Client::connect(url).await?;
+    let run = async |args: &str| fixture.run(&format!("--url {url} {args}")).await;
+    for job in ["old", "new"] {
+        complete(&client, job, 1_000_000_000).await?;
+    }
+    run("reset-slot old --delete").await?.assert_error(125, "--yes");
+    run("reset-slot old --delete --yes").await?.assert_error(0, "deleted");
+    let listed = run("slots").await?;
+    assert!(
+        !listed.assert_stdout("new").stdout.contains("old"),
+        "{listed:?}"
+    );
+    run("slots old").await?.assert_code(1);
+    run("reset-slot old --delete --yes").await?.assert_error(1, "no record");
+
+    complete(&client, "old", 1_000_000_000).await?;
+    run("slots old").await?.assert_code(0);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn deleted_job_is_no_longer_listed() -> Result {
+    let fixture = Fixture::new().await?;
+    assert_record_can_be_deleted(&fixture, &fixture.server.url()).await
+}
+
+/// Like ZooKeeper, etcd cannot delete a fenced value.
+#[cfg(feature = "etcd")]
+#[tokio::test]
+#[ignore = "needs Redis and etcd"]
+async fn deleted_job_is_no_longer_listed_on_etcd() -> Result {
+    let etcd = crate::support::service::Service::etcd();
+    assert_record_can_be_deleted(&Fixture::new().await?, &etcd.url()).await
+}

@@ -11,6 +11,8 @@ use crate::locks::fenced::Fenced;
 use crate::protocol::FencedWrite;
 
 const SUFFIX: &str = ":slot";
+/// Stands for no record where a fenced value cannot be deleted. Released builds read it as a reset.
+const DELETED: &str = "completed 00";
 
 /// The latest slot for which a job has succeeded.
 pub struct SlotRecord {
@@ -51,6 +53,17 @@ impl SlotRecord {
         }
     }
 
+    /// Removes the record. `token` is that of the job's lock.
+    #[cfg(feature = "cli")]
+    pub async fn delete(&self, token: i64) -> Result<(), LockError> {
+        let value = Fenced::new(self.session.clone(), self.name.clone());
+        if self.session.capabilities().supports(crate::protocol::Feature::FencedDelete) {
+            value.delete(token).await
+        } else {
+            value.set(token, DELETED).await
+        }
+    }
+
     /// Returns the latest completed slot of each job whose name matches `pattern`.
     #[cfg(feature = "cli")]
     pub(crate) async fn list(
@@ -83,7 +96,8 @@ impl SlotRecord {
     }
 
     async fn read_text(&self) -> Result<Option<String>, LockError> {
-        Fenced::new(self.session.clone(), self.name.clone()).get().await
+        let text = Fenced::new(self.session.clone(), self.name.clone()).get().await?;
+        Ok(text.filter(|text| text != DELETED))
     }
 }
 

@@ -1,4 +1,4 @@
-//! `lockwright reset-slot`: replaces a job's record after confirmation.
+//! `lockwright reset-slot`: replaces or deletes a job's record after confirmation.
 
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ pub struct ResetSlot {
     /// Record this slot as the last completed one, so that it does not run again
     #[arg(long, value_name = "TIME", value_parser = SlotDate::parse)]
     to: Option<SlotDate>,
+    /// Delete the record, so that `slots` no longer lists a job that was renamed or retired
+    #[arg(long, conflicts_with = "to")]
+    delete: bool,
     /// Maximum time to wait for a running job
     #[arg(short, long, value_name = "DURATION", value_parser = duration::parse, default_value = "10s")]
     wait: Duration,
@@ -54,8 +57,9 @@ impl ResetSlot {
             Format::Json => output::json(&job),
         }
         let target = slot.map(|slot| format!(" to {slot}")).unwrap_or_default();
+        let verb = if self.delete { "Delete" } else { "Reset" };
         let question =
-            format!("Reset this record{target}? A slot that has already run may then run again.");
+            format!("{verb} this record{target}? A slot that has already run may then run again.");
         if !self.yes && !output::confirm(&question)? {
             return Err(not_reset(exit::FAILURE, "cancelled"));
         }
@@ -69,7 +73,12 @@ impl ResetSlot {
             if record.read().await? != Some(shown) {
                 return Err(not_reset(exit::FAILURE, "its record has changed meanwhile"));
             }
-            match record.write(guard.token(), slot.unwrap_or(SlotTime::EPOCH)).await {
+            let written = if self.delete {
+                record.delete(guard.token()).await
+            } else {
+                record.write(guard.token(), slot.unwrap_or(SlotTime::EPOCH)).await
+            };
+            match written {
                 Err(LockError::Lost) => {
                     let reason = "its record was written with a larger fencing token";
                     Err(not_reset(exit::ERROR, reason))
@@ -83,6 +92,7 @@ impl ResetSlot {
         outcome?;
         output::report(&match slot {
             Some(slot) => format!("reset job {name:?}: it runs for any slot after {slot}"),
+            None if self.delete => format!("deleted the record of job {name:?}"),
             None => format!("reset job {name:?}: it runs at its next scheduled time"),
         });
         Ok(exit::SUCCESS)
