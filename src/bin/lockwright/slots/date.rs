@@ -11,6 +11,8 @@ use lockwright::cli_support::SlotTime;
 const EXPECTED: &str = "expected Unix seconds, a date such as 2027-03-01, or a time such as \
     2027-03-01T03:00+01:00";
 
+/// Longer than any spelling of a time.
+const MAX_TEXT_BYTES: usize = 256;
 /// The end of the year 9999.
 const MAX_SECONDS: u64 = 253_402_300_799;
 const YEAR_SECONDS: u64 = 366 * 24 * 60 * 60;
@@ -65,6 +67,9 @@ impl SlotDate {
         let text = text.trim();
         if text.is_empty() {
             return Err(format!("it is empty: {EXPECTED}"));
+        }
+        if text.len() > MAX_TEXT_BYTES {
+            return Err(format!("it is too long: {EXPECTED}"));
         }
         if let Some(seconds) = text.strip_prefix('@') {
             let seconds = seconds.parse().ok().filter(|seconds| *seconds <= MAX_SECONDS);
@@ -131,8 +136,10 @@ fn parse_compact(digits: &str) -> Option<Timestamp> {
 }
 
 fn parse_date(text: &str) -> Result<Timestamp, String> {
+    let text = without_redundant_zone(text);
+    // That parser also accepts the abbreviations of other zones.
     if let Ok(time) = rfc2822::DateTimeParser::new().parse_timestamp(text)
-        && text.contains(['+', '-'])
+        && (text.contains(['+', '-']) || text.split_whitespace().any(is_utc))
     {
         return Ok(time);
     }
@@ -157,6 +164,26 @@ fn parse_date(text: &str) -> Result<Timestamp, String> {
     parse_iso(&normalize(text)?).map_err(|cause| format!("{cause} ({EXPECTED})"))
 }
 
+/// Removes the name of a zone that follows its offset, as in `04:00 +0100 CET`.
+fn without_redundant_zone(text: &str) -> &str {
+    let Some((rest, zone)) = text.rsplit_once(char::is_whitespace) else {
+        return text;
+    };
+    let rest = rest.trim_end();
+    let Some((time, offset)) = rest.rsplit_once(['+', '-']) else {
+        return text;
+    };
+    // Any other hyphen can separate the parts of a date or time.
+    let is_sign = rest[time.len()..].starts_with('+') || time.ends_with(' ') || time.contains(':');
+    let is_offset = is_sign && offset.bytes().all(|it| it.is_ascii_digit() || it == b':');
+    // At least three letters, unlike `PM`. Zones without an abbreviation are named like `+04`.
+    let name = zone.trim_start_matches('(');
+    let is_name = name.len() >= 3
+        && (name.starts_with(|first: char| first.is_ascii_uppercase())
+            || (name.starts_with(['+', '-']) && rest[time.len()..].starts_with(name)));
+    if is_offset && is_name { rest } else { text }
+}
+
 /// Rewrites the usual departures from ISO 8601, such as `2027/03/01_03:00 UTC` and `2027-03`.
 fn normalize(text: &str) -> Result<String, String> {
     let mut words = text.split_whitespace();
@@ -169,13 +196,13 @@ fn normalize(text: &str) -> Result<String, String> {
     };
     let (date, attached) = first.split_at_checked(date_length).unwrap_or((first, ""));
 
-    let mut date = date.replace(['/', '.'], "-");
+    let mut date = date.replace(['/', '.', '_'], "-");
     if is_extended && date.len() == "2027-03".len() {
         date += "-01";
     }
     // After a date, `-03` is an hour. An offset needs a time.
     let is_iso = attached.starts_with(['T', 't']);
-    let attached = attached.strip_prefix(['T', 't', '_', '-']).unwrap_or(attached);
+    let attached = attached.strip_prefix(['T', 't', '_', '-', '/']).unwrap_or(attached);
     let mut words: Vec<_> = [attached].into_iter().chain(words).map(str::to_owned).collect();
     words.retain(|word| !word.is_empty() && !is_utc(word));
     let Some(time) = words.first_mut() else {
@@ -183,26 +210,28 @@ fn normalize(text: &str) -> Result<String, String> {
     };
     // In `10-15`, the minutes would be read as an offset.
     let is_two_digits = |part: &str| part.len() == 2 && part.bytes().all(|it| it.is_ascii_digit());
-    if time.split('-').all(is_two_digits) {
-        if is_iso && time.len() == "10-15".len() {
+    if time.split(['-', '/', '_']).all(is_two_digits) {
+        if is_iso && time.len() == "10-15".len() && time.contains('-') {
             return Err(format!(
                 "T{time} can be a time, or an hour with an offset (write the time with a colon)"
             ));
         }
-        *time = time.replace('-', ":");
+        *time = time.replace(['-', '/', '_'], ":");
     }
     Ok(format!("{date}T{}", words.concat()))
 }
 
 /// A time without an offset is in UTC, so that hosts in different zones agree.
 fn parse_iso(text: &str) -> Result<Timestamp, String> {
-    let pieces = Pieces::parse(text).map_err(|error| error.to_string())?;
+    let invalid =
+        |_| "it has an unknown form, or its month, day or time is out of range".to_owned();
+    let pieces = Pieces::parse(text).map_err(invalid)?;
     if pieces.time_zone_annotation().is_some() && pieces.offset().is_none() {
         return Err("a time zone needs its offset".to_owned());
     }
     let time = pieces.date().to_datetime(pieces.time().unwrap_or_default());
     let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
-    offset.to_timestamp(time).map_err(|error| error.to_string())
+    offset.to_timestamp(time).map_err(invalid)
 }
 
 fn is_utc(word: &str) -> bool {
@@ -237,6 +266,7 @@ mod tests {
             "2027-03",
             "202703",
             "2027/03/01",
+            "2027_03_01",
             " 2027-03-01\n",
         ];
         for text in midnight {
@@ -270,6 +300,17 @@ mod tests {
             "2027-03-01 08:30:00+05:30",
             "2027-02-28 22:00:00 -0500",
             "Mon, 01 Mar 2027 04:00:00 +0100",
+            "Mon, 01 Mar 2027 04:00:00 +0100 CET",
+            "Mon, 01 Mar 2027 04:00:00 +0100 (CET)",
+            "Mon, 01 Mar 2027 03:00:00 GMT",
+            "Mon, 01 Mar 2027 03:00:00 UTC",
+            "2027/03/01/03",
+            "2027/03/01/03/00",
+            "2027_03_01_03_00_00",
+            "2027-03-01 04:00:00 +0100 CET",
+            "2027-03-01 07:00:00 +0400 +04",
+            "2027-02-28T21:00-06:00 CST",
+            "2027-03-01T04+01:00 Europe/Berlin",
         ] {
             assert_eq!(
                 read(text, NOW).as_deref(),
@@ -313,6 +354,11 @@ mod tests {
             ("@1803870000000", "after the @"),
             ("2027-02-30", "day"),
             ("2027-03-01 03:00 CST", "several time zones"),
+            ("2027-03-01-03 CST", "several time zones"),
+            ("20270301-0300 CST", "several time zones"),
+            ("Mon, 01 Mar 2027 03:00:00 CST", "several time zones"),
+            ("2027-03-01 03:00 +0100 PM", "unknown form"),
+            ("2027-03-01 03:00 +0100 +02", "unknown form"),
             ("Mon Mar  1 03:00:00 IST 2027", "several time zones"),
             ("2027-03-01T03:00[Europe/Berlin]", "needs its offset"),
             ("2027-03-01T10-15", "or an hour with an offset"),
