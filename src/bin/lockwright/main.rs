@@ -39,6 +39,7 @@ mod run;
 mod run_unsupported;
 mod slots;
 mod table;
+mod usage;
 
 /// Run commands under distributed locks, and inspect or release locks
 #[derive(Parser)]
@@ -88,10 +89,7 @@ async fn main() -> ExitCode {
     let cli = match parse_arguments() {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
-            // The message can quote a lock name.
-            for line in error.to_string().lines() {
-                output::stderr(&(output::escape_controls(line) + "\n"));
-            }
+            usage::report(error);
             return ExitCode::from(exit::ERROR);
         }
         // clap also reports --help and --version as errors.

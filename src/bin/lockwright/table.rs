@@ -9,6 +9,10 @@ use crate::{duration, holders};
 
 const HEADER: [&str; 6] = ["LOCK", "CLIENT", "STATE", "DURATION", "LEASE", "STATUS"];
 
+/// A longer cell shifts the rest of its row, instead of widening the column. It is not truncated,
+/// because `release` needs the exact name.
+const MAX_COLUMN_WIDTH: usize = 60;
+
 type Row = [String; HEADER.len()];
 
 pub fn print(analysis: &Analysis, format: Format) {
@@ -42,7 +46,9 @@ pub fn align<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [Stri
     let mut widths = [0; N];
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().max(*width);
+            if let length @ ..=MAX_COLUMN_WIDTH = cell.chars().count() {
+                *width = length.max(*width);
+            }
         }
     }
     let align = |row: &[String; N]| {
