@@ -90,6 +90,14 @@ async fn shows_a_deadlock_and_breaks_it_after_confirmation() -> Result {
     }
     let images = browser.evaluate("document.images.length").await?;
     assert_eq!(images, 0, "lock names must be escaped");
+    // The charts appear only after 20 s, so this supplies a history in which the handoffs stop.
+    let wait_time = "(past = [[900, 5], [0, 0]], trends = ['falling', 'falling'], drawTop(), \
+        document.querySelector('#past figure').textContent)";
+    let wait_time = browser.evaluate(wait_time).await?.to_string();
+    assert!(
+        wait_time.contains("still waiting") && !wait_time.contains("0ms"),
+        "{wait_time}"
+    );
 
     browser.click("#holds button").await?;
     browser.wait_for("#ask", "payments loses the lock now.").await?;
@@ -487,6 +495,8 @@ async fn shows_scheduled_jobs_and_which_are_stopped() -> Result {
     let page = dashboard.open("/").await?;
     page.wait_for("#verdict", "1 scheduled job stopped").await?;
     page.wait_for("#jobs[open] tbody tr", "lockwright reset-slot backup").await?;
+    assert!(!page.has_text("#jobs", MARKUP_NAME).await?);
+    page.click("#jobs button").await?;
     page.wait_for(
         "#jobs tr + tr",
         &format!("{MARKUP_NAME}2001-09-09T01:46:40Z"),

@@ -202,9 +202,11 @@ function drawPast(which) {
   const values = past.map(slice => slice[which]), most = Math.max(...values) * 1.1 || 1, from = 60 - values.length
   const say = which ? n => `${(n / 10).toFixed(n < 100 ? 1 : 0)}/s` : n => n < 1000 ? `${n}ms` : n < 60_000 ? `${(n / 1000).toFixed(1)}s` : span(n)
   const i = figure.at === undefined ? -1 : Math.min(values.length - 1, Math.max(0, figure.at - from))
-  put($('b', figure), say(values.at(i)))
-  put($('span', figure), i < 0 ? TRENDS[trends[which]] : span((values.length - i) * 10_000 - 10_000).replace('<1s', 'just now').replace(/s$/, 's ago'))
-  $('span', figure).className = i < 0 && !which && trends[which] === 'growing' ? 'silent' : 'soft'
+  // The chart has only the waits that have ended, and those for a stuck lock do not.
+  const stuck = which || i >= 0 ? 0 : [...locks.values()].reduce((longest, lock) => lock.state ? Math.max(longest, now - lock.first) : longest, 0)
+  put($('b', figure), stuck ? span(stuck) : say(values.at(i)))
+  put($('span', figure), stuck ? 'still waiting' : i < 0 ? TRENDS[trends[which]] : span((values.length - i) * 10_000 - 10_000).replace('<1s', 'just now').replace(/s$/, 's ago'))
+  $('span', figure).className = stuck || i < 0 && !which && trends[which] === 'growing' ? 'silent' : 'soft'
   line.toggleAttribute('hidden', i < 0)
   line.setAttribute('transform', `translate(${i + from})`)
   const path = 'M' + values.map((n, i) => `${i + from} ${(40 - 40 * n / most).toFixed(1)}`).join('L')
@@ -219,9 +221,12 @@ function drawPast(which) {
 
 function drawJobs() {
   const box = $('#jobs'), stopped = jobs.filter(job => job.status === 'future').length
-  const some = jobs.filter(job => has(job.name)).sort((a, b) => (b.status === 'future') - (a.status === 'future') || !a.status - !b.status)
+  if (stopped > (box.stopped ?? 0) && !box.open) box.open = box.brief = true
+  if (box.brief && !(stopped && box.open)) box.open = box.brief = false
+  const brief = box.brief && !sought                // it has opened by itself, for the stopped jobs
+  const some = jobs.filter(job => brief ? job.status === 'future' : has(job.name)).sort((a, b) => (b.status === 'future') - (a.status === 'future') || !a.status - !b.status)
   box.hidden = !jobs.length && (!jobsError || !!lost)
-  if (stopped > (box.stopped ?? 0)) box.open = true
+  $('button', box).hidden = !brief || stopped === jobs.length
   box.stopped = stopped
   put($('summary', box), jobsError ? 'Scheduled jobs could not be read' : many(jobs.length, 'scheduled job') + (stopped ? `, ${stopped} stopped` : ''))
   fit($('tbody', box), some.slice(0, MOST), () => make('tr', '<td></td>'.repeat(4)), (row, { name, slot, time, status, advice }) => {
@@ -466,7 +471,8 @@ addEventListener('keydown', event => {
 })
 function all() { find.value = only = ''; arrange(); draw(); drawTop() }
 find.oninput = () => { arrange(); drawJobs(); draw() }
-$('#jobs').ontoggle = draw
+$('#jobs').ontoggle = () => { drawJobs(); draw() }
+$('#jobs button').onclick = () => { $('#jobs').brief = false; drawJobs(); draw() }
 list.onclick = event => { const row = event.target.closest('.row'); if (row) go(row.name) }
 list.onpointermove = () => { touched = performance.now() }
 $('#none button').onclick = all
