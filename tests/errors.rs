@@ -85,6 +85,7 @@ async fn invalid_url_or_option() {
         "redis-sentinel://HOST/main#sesame",
         "redis://:a/sesame@HOST",
         "redis://HOST # sesame",
+        "rediss://:sesame@HOST/#insecure",
         "redis://HOST?sesame",
         "redis://HOST?leese=sesame",
         "redis://HOST?lease=1&lease=sesame",

@@ -12,6 +12,11 @@ pub fn translate(url: &mut Url) -> Result<(), ConnectError> {
     };
     url.options.retain(|option| !is_irrelevant(&option.name, kind));
     take_credentials(url);
+    if kind == BackendKind::Postgres {
+        for option in &mut url.options {
+            option.name = libpq_name(&option.name).to_owned();
+        }
+    }
     let Some(transport) = kind.transport() else {
         return Ok(());
     };
@@ -33,6 +38,13 @@ pub fn translate(url: &mut Url) -> Result<(), ConnectError> {
     Ok(())
 }
 
+/// Returns whether the text after the hosts ends as it does when the `redis` crate is to skip the
+/// verification of certificates. The CLI may have appended options.
+pub fn has_insecure_fragment(text: &str) -> bool {
+    let fragment = text.split_once('#').filter(|_| !text.contains('@'));
+    fragment.is_some_and(|(_, fragment)| fragment.split(['?', '&']).next() == Some("insecure"))
+}
+
 /// As in redis-py, a password before the host takes precedence over one in the query.
 fn take_credentials(url: &mut Url) {
     if url.user.is_none() {
@@ -52,6 +64,17 @@ fn native_name(option: &str) -> &str {
         "ssl_ca_certs" => "ca",
         "ssl_certfile" => "cert",
         "ssl_keyfile" => "key",
+        other => other,
+    }
+}
+
+/// Translates the spellings of sqlx.
+fn libpq_name(option: &str) -> &str {
+    match option {
+        "ssl-mode" => "sslmode",
+        "ssl-root-cert" | "ssl-ca" => "sslrootcert",
+        "ssl-cert" => "sslcert",
+        "ssl-key" => "sslkey",
         other => other,
     }
 }

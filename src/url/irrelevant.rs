@@ -78,12 +78,16 @@ const DRIVER_BEHAVIOR: &[&str] = &[
     "useunicode",
 ];
 
+/// Supabase's markers, and the request of node-postgres for libpq's meaning of `sslmode`, which
+/// always applies here.
+const PROVIDERS: &[&str] = &["supa", "uselibpqcompat", "workaround"];
+
 pub fn is_irrelevant(option: &str, kind: BackendKind) -> bool {
     if kind == BackendKind::Postgres && option == "connect_timeout" {
         return false;
     }
     let option = option.replace(['_', '-'], "");
-    [POOLS, TIMEOUTS_AND_RETRIES, DRIVER_BEHAVIOR]
+    [POOLS, TIMEOUTS_AND_RETRIES, DRIVER_BEHAVIOR, PROVIDERS]
         .iter()
         .any(|it| it.contains(&&*option))
 }

@@ -109,9 +109,7 @@ impl Url {
             ));
         }
         let (scheme, rest) = text.split_once("://").ok_or_else(|| {
-            ConnectError::invalid(
-                "the URL has no scheme: expected a URL such as redis://host or memory://",
-            )
+            ConnectError::invalid("the URL has no scheme: expected a URL such as redis://host:6379")
         })?;
         if scheme.contains([' ', '=']) {
             return Err(ConnectError::invalid(
@@ -119,6 +117,12 @@ impl Url {
             ));
         }
         let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        if dialects::has_insecure_fragment(rest) {
+            return Err(ConnectError::invalid(
+                "the URL fragment #insecure is not supported (to accept any certificate, use the \
+                 option skip_verify=true)",
+            ));
+        }
         if rest.contains(['@', '#']) {
             return Err(ConnectError::invalid(
                 "the URL contains an unescaped reserved character \

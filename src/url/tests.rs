@@ -212,3 +212,29 @@ fn urls_and_config_accept_the_same_durations() {
         assert_eq!(config.ok().map(|config| config.lease), expected, "{text}");
     }
 }
+
+#[test]
+fn accepts_the_postgres_options_of_providers_and_sqlx() {
+    let query = "supa=base-pooler.x&workaround=supabase-pooler.vercel&uselibpqcompat=true\
+        &ssl-mode=require&ssl-root-cert=a&ssl-cert=b&ssl-key=c";
+    let mut url = Url::parse(&format!("postgres://h/d?{query}")).unwrap();
+    let values = ["sslmode", "sslrootcert", "sslcert", "sslkey"].map(|it| url.take_option(it));
+    assert_eq!(
+        values,
+        ["require", "a", "b", "c"].map(|it| Some(it.to_owned()))
+    );
+    assert_eq!(url.reject_unused_options(&[]), Ok(()));
+}
+
+#[test]
+fn insecure_fragment_is_told_from_a_password() {
+    for (url, remedy) in [
+        ("rediss://:pw@h/#insecure", "skip_verify=true"),
+        ("rediss://h#insecure?lease=5s", "skip_verify=true"),
+        ("rediss://:pw#insecure?@h", "%23"),
+        ("rediss://h?password=a#insecurely", "%23"),
+    ] {
+        let error = Url::parse(url).err().expect(url).to_string();
+        assert!(error.contains(remedy), "{url}: {error}");
+    }
+}
