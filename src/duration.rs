@@ -1,5 +1,6 @@
 //! The duration syntax that URLs, `Config` and the CLI share.
 
+use std::fmt;
 use std::time::Duration;
 
 /// Ends the error message for an invalid duration.
@@ -10,6 +11,61 @@ const MAX_DURATION: Duration = Duration::from_secs(u32::MAX as u64 * 3600);
 // humantime can panic on a sum near `Duration::MAX`, which these two limits make unreachable.
 const MAX_TEXT_LEN: usize = 128;
 const MAX_NUMBER_LEN: usize = 10;
+
+/// A bare number from this one up was probably meant as milliseconds, as Redis and Redisson take them.
+const LIKELY_MILLIS: Duration = Duration::from_secs(1000);
+
+/// The value of a setting, and how it was written.
+#[derive(Clone, Copy)]
+pub struct WrittenDuration {
+    /// The value.
+    pub length: Duration,
+    has_unit: bool,
+}
+
+/// Explains that a setting is a thousand times as long as its author probably meant.
+#[derive(Clone, Copy)]
+pub struct UnitWarning {
+    setting: &'static str,
+    length: Duration,
+}
+
+impl WrittenDuration {
+    /// Like [`parse`].
+    pub fn parse(text: &str) -> Option<Self> {
+        Some(Self {
+            length: parse(text)?,
+            has_unit: text.contains(char::is_alphabetic),
+        })
+    }
+
+    /// Returns a warning about `setting` if this is a large number without a unit.
+    pub fn warning(self, setting: &'static str) -> Option<UnitWarning> {
+        let length = self.length;
+        (!self.has_unit && length >= LIKELY_MILLIS).then_some(UnitWarning { setting, length })
+    }
+}
+
+impl From<Duration> for WrittenDuration {
+    fn from(length: Duration) -> Self {
+        Self {
+            length,
+            has_unit: true,
+        }
+    }
+}
+
+impl fmt::Display for UnitWarning {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let (setting, number) = (self.setting, self.length.as_secs_f64());
+        write!(
+            f,
+            "`{setting}` is {number} without a unit, which means {} (write {number}ms for \
+             milliseconds, or {number}s to keep it)",
+            humantime::format_duration(self.length)
+        )
+    }
+}
 
 /// Parses a duration in humantime's syntax, with an optional leading `+`. A bare number is in
 /// seconds, as it is for `flock`.

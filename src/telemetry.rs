@@ -445,6 +445,10 @@ pub fn close_gave_up() {
     warn!("closed without a reply from the backend; the remaining locks expire with their leases");
 }
 
+pub fn duration_without_unit(explanation: &impl Display) {
+    warn!("the setting {explanation}");
+}
+
 pub fn blank_namespace() {
     warn!(
         "the setting `namespace` has no value, so the URL's namespace or the default one is used \

@@ -1,6 +1,8 @@
 //! What the `lockwright` command needs beyond the public API. Exempt from semantic versioning.
 
-pub use crate::duration::{EXPECTED as EXPECTED_DURATION, parse as parse_duration};
+pub use crate::duration::{
+    EXPECTED as EXPECTED_DURATION, UnitWarning, WrittenDuration, parse as parse_duration,
+};
 pub use crate::locks::{Skip, Slot, SlotRecord, SlotTime};
 pub use crate::protocol::generation::PREFIX as GENERATION_PREFIX;
 pub use crate::protocol::volume::PREFIX as VOLUME_PREFIX;
@@ -24,6 +26,11 @@ pub fn fail_fast(mut connect: Connect) -> Connect {
 /// Returns the namespace that `url` selects, which can be empty.
 pub fn namespace(url: &str) -> Result<String, ConnectError> {
     Client::connect(url).resolved_namespace()
+}
+
+/// Returns what connecting to `url` logs about its durations. An invalid URL has no warnings.
+pub fn unit_warnings(url: &str) -> Vec<UnitWarning> {
+    Client::connect(url).options.resolve().map(|it| it.warnings).unwrap_or_default()
 }
 
 /// Returns the name of the cache whose entry `ticket` guards.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config_file::ConfigFile;
 use super::connect::Connect;
+use crate::duration::WrittenDuration;
 use crate::telemetry;
 
 /// The settings of [`Connect`] as plain data, for configuration files.
@@ -57,9 +58,11 @@ pub struct Config {
 
 /// How a file has spelled the settings. It is reported by `connect`, because a program usually sets
 /// up logging only after it has read its settings.
-#[derive(Clone, Copy, Default, Eq)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct WrittenAs {
     pub has_blank_namespace: bool,
+    pub lease: Option<WrittenDuration>,
+    pub unavailable_after: Option<WrittenDuration>,
 }
 
 /// Spelling does not make two configurations differ.
@@ -67,6 +70,13 @@ impl PartialEq for WrittenAs {
     fn eq(&self, _: &Self) -> bool {
         true
     }
+}
+
+impl Eq for WrittenAs {}
+
+/// Returns a field's value as the file has spelled it, unless the program has changed it since.
+fn spelled(field: Option<Duration>, written: Option<WrittenDuration>) -> Option<WrittenDuration> {
+    written.filter(|it| Some(it.length) == field).or(field.map(Into::into))
 }
 
 impl Config {
@@ -92,12 +102,9 @@ impl Config {
         if let Some(password) = self.password.clone().filter(|it| !it.is_empty()) {
             connect = connect.password(move || password.clone());
         }
-        if let Some(length) = self.lease {
-            connect = connect.lease(length);
-        }
-        if let Some(limit) = self.unavailable_after {
-            connect = connect.unavailable_after(limit);
-        }
+        connect.options.lease = spelled(self.lease, self.written_as.lease);
+        connect.options.unavailable_after =
+            spelled(self.unavailable_after, self.written_as.unavailable_after);
         if let Some(namespace) = &self.namespace {
             connect = connect.namespace(namespace);
         } else if self.written_as.has_blank_namespace && !self.url.contains("namespace=") {

@@ -1,13 +1,13 @@
 //! Reads a [`Config`] as people and templates write it: `30` for `"30s"`, and `"0"` for `0`.
 
 use std::fmt;
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
 
 use super::config::{Config, WrittenAs};
-use crate::{duration, url};
+use crate::duration::{self, WrittenDuration};
+use crate::url;
 
 /// A longer value is not quoted in an error.
 const MAX_QUOTED_BYTES: usize = 64;
@@ -20,9 +20,9 @@ pub struct ConfigFile {
     #[serde(default)]
     password: Option<String>,
     #[serde(default, deserialize_with = "read_duration")]
-    lease: Option<Duration>,
+    lease: Option<WrittenDuration>,
     #[serde(default, deserialize_with = "read_duration")]
-    unavailable_after: Option<Duration>,
+    unavailable_after: Option<WrittenDuration>,
     /// `Some(None)` if the key has no value.
     #[serde(default, deserialize_with = "read_present")]
     namespace: Option<Option<String>>,
@@ -38,11 +38,13 @@ impl From<ConfigFile> for Config {
         Self {
             written_as: WrittenAs {
                 has_blank_namespace: file.namespace == Some(None),
+                lease: file.lease,
+                unavailable_after: file.unavailable_after,
             },
             url: file.url,
             password: file.password,
-            lease: file.lease,
-            unavailable_after: file.unavailable_after,
+            lease: file.lease.map(|it| it.length),
+            unavailable_after: file.unavailable_after.map(|it| it.length),
             namespace: file.namespace.flatten(),
             name: file.name,
             replicas: file.replicas,
@@ -55,9 +57,9 @@ fn read_present<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Option<Str
     Option::deserialize(input).map(Some)
 }
 
-fn read_duration<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
+fn read_duration<'de, D: Deserializer<'de>>(input: D) -> Result<Option<WrittenDuration>, D::Error> {
     let text = Option::<Scalar>::deserialize(input)?;
-    text.map(|it| it.parse("duration", duration::EXPECTED, duration::parse))
+    text.map(|it| it.parse("duration", duration::EXPECTED, WrittenDuration::parse))
         .transpose()
 }
 

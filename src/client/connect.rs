@@ -71,7 +71,7 @@ impl Connect {
     /// A watchdog renews the lease, so it does not limit how long a lock can be held. It must be
     /// between 1 second and 24 hours. The default is 30 seconds.
     pub fn lease(mut self, length: Duration) -> Self {
-        self.options.lease = Some(length);
+        self.options.lease = Some(length.into());
         self
     }
 
@@ -183,7 +183,7 @@ impl Connect {
     ///
     /// This does not limit the wait for a contended lock. The default is 10 seconds.
     pub fn unavailable_after(mut self, limit: Duration) -> Self {
-        self.options.unavailable_after = Some(limit);
+        self.options.unavailable_after = Some(limit.into());
         self
     }
 
@@ -321,6 +321,7 @@ fn open(
     idle_policy: IdlePolicy,
     required: Option<Feature>,
 ) -> Result<Client, ConnectError> {
+    settings.warnings.iter().for_each(crate::telemetry::duration_without_unit);
     let backend = settings.kind.open(settings.url.clone(), &settings.backend)?;
     let standby = settings.standby(&backend.backend);
     #[cfg(feature = "metrics")]

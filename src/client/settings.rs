@@ -7,6 +7,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use uuid::Uuid;
 
 use crate::backend::{BackendOptions, Fetch, PasswordSource, Provider};
+use crate::duration::{UnitWarning, WrittenDuration};
 use crate::engine::OpenStandby;
 use crate::error::ConnectError;
 use crate::protocol::{Backend, MAX_LEASE, MIN_LEASE};
@@ -23,7 +24,7 @@ const MAX_HOST_NAME_LEN: usize = 48;
 #[derive(Default)]
 pub struct Options {
     pub url: String,
-    pub lease: Option<Duration>,
+    pub lease: Option<WrittenDuration>,
     pub namespace: Option<String>,
     pub name: Option<String>,
     pub password: Option<PasswordSetting>,
@@ -32,7 +33,7 @@ pub struct Options {
     /// The settings were imported from a client whose certificates could not be read.
     #[cfg_attr(not(feature = "any-tls"), allow(dead_code))]
     pub needs_tls_config: bool,
-    pub unavailable_after: Option<Duration>,
+    pub unavailable_after: Option<WrittenDuration>,
     pub replicas: Option<u8>,
     /// Whether connecting ends as soon as every host has refused a connection.
     pub fails_fast: bool,
@@ -50,6 +51,7 @@ pub struct Settings {
     pub url: Url,
     pub backend: BackendOptions,
     pub unavailable_after: Duration,
+    pub warnings: Vec<UnitWarning>,
 }
 
 impl Options {
@@ -78,8 +80,13 @@ impl Options {
         let namespace = self.namespace.or(url.take_option("namespace"));
         let name = self.name.or(url.take_option("name"));
 
+        let warnings = [
+            lease.and_then(|it| it.warning("lease")),
+            unavailable_after.and_then(|it| it.warning("unavailable_after")),
+        ];
+
         let backend = BackendOptions {
-            lease: validate_lease(lease.unwrap_or(DEFAULT_LEASE))?,
+            lease: validate_lease(lease.map_or(DEFAULT_LEASE, |it| it.length))?,
             namespace: resolve_namespace(namespace, kind)?,
             client_id: new_client_id(&name.unwrap_or_else(default_client_name))?,
             password: match self.password {
@@ -98,7 +105,8 @@ impl Options {
             kind,
             url,
             backend,
-            unavailable_after: unavailable_after.unwrap_or(DEFAULT_UNAVAILABLE_AFTER),
+            unavailable_after: unavailable_after.map_or(DEFAULT_UNAVAILABLE_AFTER, |it| it.length),
+            warnings: warnings.into_iter().flatten().collect(),
         })
     }
 }

@@ -21,14 +21,13 @@ mod tests;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
 pub use cleanup::clean;
 pub use scheme::{BackendKind, Topology, Transport};
 
-use crate::duration;
+use crate::duration::{self, WrittenDuration};
 use crate::error::ConnectError;
 
 /// Leaves room for an access token as the password.
@@ -158,11 +157,11 @@ impl Url {
     }
 
     /// Like [`Url::take_option`], for a duration such as `500ms` or `1h30m`.
-    pub fn take_duration(&mut self, name: &str) -> Result<Option<Duration>, ConnectError> {
+    pub fn take_duration(&mut self, name: &str) -> Result<Option<WrittenDuration>, ConnectError> {
         let Some(text) = self.take_option(name) else {
             return Ok(None);
         };
-        duration::parse(&text).map(Some).ok_or_else(|| {
+        WrittenDuration::parse(&text).map(Some).ok_or_else(|| {
             ConnectError::invalid(format!(
                 "invalid URL option `{name}`: {}",
                 duration::EXPECTED

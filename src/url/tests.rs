@@ -1,5 +1,7 @@
 //! Examples of accepted and rejected URLs.
 
+use std::time::Duration;
+
 use super::*;
 
 #[test]
@@ -14,11 +16,11 @@ fn parses_scheme_and_optional_host() {
 fn parses_each_duration_once() {
     let mut url = Url::parse("memory://?a=500ms&b=30s&c=5m&d=6h").unwrap();
     for (name, millis) in [("a", 500), ("b", 30_000), ("c", 300_000), ("d", 21_600_000)] {
+        let mut take = || url.take_duration(name).unwrap().map(|it| it.length);
         assert_eq!(
-            url.take_duration(name),
-            Ok(Some(Duration::from_millis(millis)))
+            [take(), take()],
+            [Some(Duration::from_millis(millis)), None]
         );
-        assert_eq!(url.take_duration(name), Ok(None));
     }
 }
 
@@ -206,7 +208,8 @@ fn urls_and_config_accept_the_same_durations() {
     ] {
         let expected = millis.map(|millis| Some(Duration::from_millis(millis)));
         let mut url = Url::parse(&format!("memory://?lease={text}")).unwrap();
-        assert_eq!(url.take_duration("lease").ok(), expected, "{text}");
+        let length = url.take_duration("lease").map(|it| it.map(|it| it.length));
+        assert_eq!(length.ok(), expected, "{text}");
         let json = serde_json::json!({ "url": "memory://", "lease": text });
         let config = serde_json::from_value::<crate::Config>(json);
         assert_eq!(config.ok().map(|config| config.lease), expected, "{text}");

@@ -119,7 +119,7 @@ impl Etcd {
                 "invalid etcd host in the URL: expected a DNS name or an IP address",
             ));
         }
-        let max_clock_skew = url.take_duration("max_clock_skew")?;
+        let max_clock_skew = url.take_duration("max_clock_skew")?.map(|it| it.length);
         // TLS options with a plaintext scheme must fail before the password is sent.
         url.reject_unused_options(URL_OPTIONS)?;
         Ok(Self {

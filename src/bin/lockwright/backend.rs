@@ -1,11 +1,10 @@
 //! The global options that select the backend.
 
-use std::time::Duration;
-
-use lockwright::cli_support::{clean_url, namespace};
+use lockwright::cli_support::{
+    EXPECTED_DURATION, WrittenDuration, clean_url, namespace, unit_warnings,
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::duration;
 use crate::exit::{self, CliError, Result};
 
 #[derive(clap::Args)]
@@ -15,8 +14,8 @@ pub struct BackendArgs {
     #[arg(long, global = true, env = "LOCKWRIGHT_URL", hide_env_values = true)]
     url: Option<String>,
     /// How long the locks of a crashed process stay held (30s by default). Overrides the URL
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration::parse)]
-    lease: Option<Duration>,
+    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_lease)]
+    lease: Option<WrittenDuration>,
     /// The key prefix. Clients share locks only within a namespace. Overrides the URL
     #[arg(long, global = true)]
     namespace: Option<String>,
@@ -37,13 +36,24 @@ impl BackendArgs {
             return Err(unusable("memory:// locks are not shared between processes"));
         }
         if let Some(lease) = self.lease {
-            url = with_option(&url, "lease", &format!("{}ms", lease.as_millis()));
+            url = with_option(&url, "lease", &format!("{}ms", lease.length.as_millis()));
         }
         if let Some(namespace) = &self.namespace {
             url = with_option(&url, "namespace", namespace);
         }
         Ok(url)
     }
+
+    /// Returns a message for each setting that is valid, but probably not meant.
+    pub fn warnings(&self) -> Vec<String> {
+        let of_flag = self.lease.and_then(|lease| lease.warning("lease"));
+        let of_url = self.url().map(|url| unit_warnings(&url)).unwrap_or_default();
+        of_flag.into_iter().chain(of_url).map(|warning| warning.to_string()).collect()
+    }
+}
+
+fn parse_lease(text: &str) -> Result<WrittenDuration, &'static str> {
+    WrittenDuration::parse(text).ok_or(EXPECTED_DURATION)
 }
 
 /// Names the namespace that `url` selects, for a message that nothing was found there.

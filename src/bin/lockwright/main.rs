@@ -118,13 +118,17 @@ fn parse_arguments() -> Result<Cli, clap::Error> {
 async fn execute(cli: Cli) -> Result<exit::Code> {
     let url = cli.backend.url();
     let format = if cli.json { Format::Json } else { Format::Text };
+    let warnings = cli.backend.warnings();
+    if !matches!(cli.command, Command::Doctor) {
+        warnings.iter().for_each(|warning| output::report(warning));
+    }
     match cli.command {
         Command::Run(run) => run.execute(&url?).await,
         Command::Ls(ls) => ls.execute(&url?, format).await,
         Command::Release(release) => release.execute(&url?, format).await,
         Command::Slots(slots) => slots.execute(&url?, format).await,
         Command::ResetSlot(reset) => reset.execute(&url?, format).await,
-        Command::Doctor => doctor::execute(&url?, format).await,
+        Command::Doctor => doctor::execute(&url?, warnings, format).await,
         Command::Dashboard(dashboard) => dashboard.execute(&url?).await,
         Command::Completions { shell } => Ok(generate::completions(Cli::command(), shell)),
         Command::Man { directory } => generate::man_pages(Cli::command(), &directory),

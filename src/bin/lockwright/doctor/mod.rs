@@ -18,7 +18,8 @@ mod probe;
 mod server;
 mod slots;
 
-pub async fn execute(url: &str, format: Format) -> Result<exit::Code> {
+/// Reports `warnings`, which are about the settings, among the findings.
+pub async fn execute(url: &str, warnings: Vec<String>, format: Format) -> Result<exit::Code> {
     let holder = cli_support::fail_fast(Client::connect(url)).await?;
     let other = Client::connect(url).await?;
 
@@ -31,6 +32,7 @@ pub async fn execute(url: &str, format: Format) -> Result<exit::Code> {
         Ok(checks) => findings.extend(checks.into_iter().map(Finding::from)),
         Err(error) => findings.push(Finding::fail(format!("configuration: {error}"))),
     }
+    findings.extend(warnings.into_iter().map(Finding::warn));
     findings.extend(slots::check(&holder).await);
 
     match format {
