@@ -165,7 +165,13 @@ struct Summary {
 }
 
 impl FailureLog {
-    pub fn renewal_failed(&self, lock: &str, failure: &impl Display) {
+    /// `name` returns what to call `lock` in the warning, and is called only if one is due.
+    pub fn renewal_failed(
+        &self,
+        lock: &str,
+        name: impl FnOnce() -> String,
+        failure: &impl Display,
+    ) {
         #[cfg(feature = "metrics")]
         metrics::counter!("lockwright_late_renewals_total").increment(1);
         // Never logged later, when the lock may have been lost. The next warning has the count.
@@ -174,13 +180,18 @@ impl FailureLog {
         let summary = renewals.take_due();
         drop(renewals);
         if let Some(Summary { count, .. }) = summary {
-            warn!(lock, %failure, count, "lease renewal failed; retrying");
+            warn!(lock = name(), %failure, count, "lease renewal failed; retrying");
         }
     }
 
     pub fn release_failed(&self, lock: &str, failure: &impl Display) {
         self.releases.lock_unpoisoned().add(lock, failure);
         self.flush();
+    }
+
+    /// Forgets the failed releases that were held back. Their warning would suggest a new outage.
+    pub fn reconnected(&self) {
+        self.releases.lock_unpoisoned().unlogged = None;
     }
 
     /// Logs the failed releases if that is due. The watchdog calls this, so that the last appear too.

@@ -20,3 +20,10 @@ const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
 type Result<T = ()> = anyhow::Result<T>;
+
+/// Returns the lines of this thread that contain `text`.
+fn lines_with(text: &str) -> Vec<String> {
+    let mut lines = support::logs::thread_lines();
+    lines.retain(|line| line.contains(text));
+    lines
+}

@@ -8,13 +8,7 @@ use crate::support::logs;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
 use crate::support::time::eventually;
-use crate::{Result, SECOND};
-
-fn lines_with(text: &str) -> Vec<String> {
-    let mut lines = logs::thread_lines();
-    lines.retain(|line| line.contains(text));
-    lines
-}
+use crate::{Result, SECOND, lines_with};
 
 #[tokio::test(start_paused = true)]
 async fn outage_logs_the_connection_each_lost_guard_and_summaries() -> Result {
@@ -58,6 +52,48 @@ async fn no_renewal_is_reported_after_the_loss() -> Result {
             "{lines:#?}"
         );
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_renewal_names_the_cache_instead_of_its_internal_locks() -> Result {
+    // With a lease this long, a cache has no volume lease.
+    for lease in [6, 600] {
+        let _collecting = logs::collect();
+        let client = Client::connect("memory://").await?;
+        let prices = client.cache("eu:prices", 8).lease(lease * SECOND);
+        prices.get("pen", async { anyhow::Ok(1) }).await?;
+        prices.invalidate("pen");
+        client.faults()?.start_outage();
+        sleep(lease * SECOND).await;
+
+        let warnings = lines_with("renewal failed");
+        let names_cache = |line: &String| line.contains(r#"lock="eu:prices:*""#);
+        assert!(
+            !warnings.is_empty() && warnings.iter().all(names_cache),
+            "{warnings:#?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_release_is_reported_after_the_reconnect() -> Result {
+    let _collecting = logs::collect();
+    let client = Client::connect("memory://").await?;
+    let guards = [client.lock("a").await?, client.lock("b").await?];
+    client.faults()?.start_outage();
+    drop(guards);
+    sleep(15 * SECOND).await;
+    client.faults()?.end_outage();
+    sleep(30 * SECOND).await;
+
+    let lines = logs::thread_lines();
+    let last = |text| lines.iter().rposition(|line| line.contains(text)).expect(text);
+    assert!(
+        last("release failed") < last("connected to the lock backend"),
+        "{lines:#?}"
+    );
     Ok(())
 }
 

@@ -66,6 +66,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
         }
         Event::PrimaryChanged => session.waiting.observer.on_primary_changed(&session),
         Event::Reconnected => {
+            session.failures.reconnected();
             // This may be a new primary that knows none of our tickets.
             session.registry.for_each(Ticket::mark_unconfirmed);
             session.waiting.wake_all();

@@ -15,6 +15,7 @@
 pub mod deadlines;
 pub mod events;
 pub mod link;
+mod log_name;
 pub mod registry;
 pub mod release;
 pub mod renewal;

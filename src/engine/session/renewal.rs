@@ -103,7 +103,10 @@ async fn renew_batch(backend: &dyn Backend, session: &Arc<Session>, tickets: &[A
             Ok(reply) => apply_renewal(session, ticket, reply, sent_at),
             // The next pass retries, until the lease expires.
             Err(error) if ticket.is_held() && ticket.volume().is_none() => {
-                session.failures.renewal_failed(&ticket.request.lock, &error)
+                let lock = &ticket.request.lock;
+                session
+                    .failures
+                    .renewal_failed(lock, || super::log_name::of(session, lock), &error)
             }
             Err(_) => {}
         }
