@@ -2,9 +2,10 @@
 //!
 //! Names, targets, fields and label values are public API. Owners and credentials never appear.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::mem;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 #[cfg(feature = "metrics")]
 use std::time::Instant;
@@ -44,6 +45,10 @@ pub fn describe_metrics() {
         "lockwright_reconnects_total",
         "Backend connections that were lost"
     );
+    describe_counter!(
+        "lockwright_takeovers_total",
+        "Locks that a waiter got because the lease of their holder expired"
+    );
     for reason in [
         LossReason::Expired,
         LossReason::MaxHold,
@@ -53,6 +58,7 @@ pub fn describe_metrics() {
     }
     counter!("lockwright_late_renewals_total").increment(0);
     counter!("lockwright_reconnects_total").increment(0);
+    counter!("lockwright_takeovers_total").increment(0);
 }
 
 #[derive(Clone, Copy)]
@@ -142,6 +148,67 @@ pub fn lock_lost(lock: &str, token: i64, reason: LossReason) {
     warn!(lock, token, reason, "the lock is lost");
     #[cfg(feature = "metrics")]
     metrics::counter!("lockwright_lost_total", "reason" => reason).increment(1);
+}
+
+/// Reports the locks that one client has taken over from expired holders.
+#[derive(Default)]
+pub struct TakeoverLog {
+    listener: OnceLock<fn(&str, &str)>,
+}
+
+impl TakeoverLog {
+    #[cfg(feature = "cli")]
+    pub fn also_report_to(&self, listener: fn(&str, &str)) {
+        let _ = self.listener.set(listener);
+    }
+
+    pub fn record(&self, lock: &str, holder: &str) {
+        warn!(
+            lock,
+            holder, "took over a lock whose holder's lease expired; its work may be unfinished"
+        );
+        #[cfg(feature = "metrics")]
+        metrics::counter!("lockwright_takeovers_total").increment(1);
+        if let Some(listener) = self.listener.get() {
+            listener(lock, holder);
+        }
+    }
+}
+
+/// Reports the work that one client skips because of a cache, and limits how often it checks for that.
+#[derive(Default)]
+pub struct SkipLog(Mutex<Option<CheckedNames>>);
+
+struct CheckedNames {
+    since: tokio::time::Instant,
+    names: BTreeSet<String>,
+}
+
+impl SkipLog {
+    const INTERVAL: Duration = Duration::from_secs(60);
+    const NAMES_PER_INTERVAL: usize = 64;
+
+    /// Returns whether to look up the holders of `lock`, and if so counts that check.
+    pub fn start_check(&self, lock: &str) -> bool {
+        let mut checked = self.0.lock_unpoisoned();
+        checked.take_if(|it| it.since.elapsed() >= Self::INTERVAL);
+        let CheckedNames { names, .. } = checked.get_or_insert_with(|| CheckedNames {
+            since: tokio::time::Instant::now(),
+            names: BTreeSet::new(),
+        });
+        names.len() < Self::NAMES_PER_INTERVAL
+            && !names.contains(lock)
+            && names.insert(lock.to_owned())
+    }
+
+    pub fn held_by_cache(lock: &str, holder: &str) {
+        warn!(
+            lock,
+            holder,
+            "try_call has skipped its work, because a cache holds this name for one of its keys \
+             (rename the lock, or use call to make the cache release it)"
+        );
+    }
 }
 
 /// Aggregates one client's failed renewals and releases, which an outage causes for every hold.

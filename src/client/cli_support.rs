@@ -15,7 +15,7 @@ use super::{Client, Connect};
 use crate::error::{ConnectError, LockError};
 use crate::locks::{Guard, validate};
 use crate::protocol::volume::CoveredHold;
-use crate::protocol::{LockInfo, Operation, Reply};
+use crate::protocol::{LockInfo, Operation, Reply, TicketId, TicketInfo};
 
 /// Makes a refused connection an error at once, instead of retrying it.
 pub fn fail_fast(mut connect: Connect) -> Connect {
@@ -36,6 +36,15 @@ pub fn unit_warnings(url: &str) -> Vec<UnitWarning> {
 /// Returns the name of the cache whose entry `ticket` guards.
 pub fn cache_name<'a>(lock: &'a str, ticket: &str) -> Option<&'a str> {
     Some(CoveredHold::parse(lock, ticket)?.cache)
+}
+
+pub fn is_for_cache(holder: &TicketInfo) -> bool {
+    TicketId::parse(&holder.ticket).is_for_cache()
+}
+
+/// Calls `report` with the lock and the holder's client ID for each takeover that the client logs.
+pub fn on_takeover(client: &Client, report: fn(&str, &str)) {
+    client.session().takeovers.also_report_to(report);
 }
 
 pub fn lease(client: &Client) -> std::time::Duration {

@@ -8,7 +8,9 @@ use super::lock::Lock;
 use super::scoped::Scope;
 use crate::engine::Frames;
 use crate::error::{LockError, WithError};
+use crate::protocol::{TicketId, TicketInfo};
 use crate::runtime::block_on;
+use crate::telemetry::SkipLog;
 
 impl Lock {
     /// Acquires the lock, runs fallible `work`, and releases it. This is the usual way to lock:
@@ -109,6 +111,9 @@ impl Lock {
     /// This only keeps runs from overlapping. A host that comes after the release runs the job
     /// again, so use [`call_once`](Lock::call_once) for a schedule.
     ///
+    /// A [`Cache`](crate::Cache) holds `<name>:<key>` for each of its values, and releases it only
+    /// for a waiter. The work is skipped for such a name too, which logs a warning.
+    ///
     /// # Errors
     ///
     /// As for [`call`](Lock::call), but an unresponsive backend is reported after about two seconds.
@@ -145,7 +150,10 @@ impl Lock {
         async move {
             let mut scope = match lock.acquire_within(Duration::ZERO).await {
                 Ok(Some(guard)) => Scope::new(guard, Frames::current()),
-                Ok(None) => return Ok(None),
+                Ok(None) => {
+                    lock.warn_if_held_by_cache();
+                    return Ok(None);
+                }
                 Err(error) => return Err(lock.explain(error).into()),
             };
             let name = scope.guard().shared_name();
@@ -203,6 +211,26 @@ impl Lock {
         let _standby = session.standby.start(session);
         let finish = Scope::new(guard, Frames::current()).run_blocking(work);
         flatten(block_on(finish), &name)
+    }
+
+    /// Looks up the holders in the background, so that a skip takes no longer.
+    fn warn_if_held_by_cache(&self) {
+        let is_cache = |holder: &TicketInfo| TicketId::parse(&holder.ticket).is_for_cache();
+        for (entry, _) in self.members() {
+            let session = &entry.table().session;
+            if !entry.name.contains(':') || !session.skips.start_check(&entry.name) {
+                continue;
+            }
+            let (backend, name) = (session.backend.clone(), entry.name.clone());
+            session.tasks.spawn(async move {
+                if let Ok(Some(lock)) = backend.inspect_one(&name).await
+                    && let Some(holder) = lock.holders.first()
+                    && lock.holders.iter().all(is_cache)
+                {
+                    SkipLog::held_by_cache(&name, &holder.client);
+                }
+            });
+        }
     }
 
     /// Adds the lock's name to an acquire's error, and the reason to the loss of an enclosing call.

@@ -14,6 +14,7 @@ mod dead_hosts;
 mod doctor;
 mod generate;
 mod ls;
+mod notices;
 mod options;
 mod output;
 mod release;

@@ -15,6 +15,8 @@ mod outages;
 #[cfg(feature = "metrics")]
 mod prometheus;
 mod self_deadlock;
+mod surprises;
+mod takeovers;
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -42,7 +42,7 @@ use self::ticket::Ticket;
 use self::waiting::{AcquireObserver, Waiting};
 use crate::error::LockError;
 use crate::protocol::{Backend, Capabilities, Kind, PendingReply, Request, Result, TicketTags};
-use crate::telemetry::FailureLog;
+use crate::telemetry::{FailureLog, SkipLog, TakeoverLog};
 
 pub struct SessionConfig {
     /// The unique prefix of this client's tickets.
@@ -64,6 +64,8 @@ pub struct Session {
     pub tasks: Tasks,
     pub shutdown: Shutdown,
     failures: FailureLog,
+    pub takeovers: TakeoverLog,
+    pub skips: SkipLog,
 }
 
 /// The work that a new session's background tasks receive.
@@ -92,6 +94,8 @@ impl Session {
             tasks: Tasks::new(shutdown.lifecycle().clone()),
             shutdown,
             failures: FailureLog::default(),
+            takeovers: TakeoverLog::default(),
+            skips: SkipLog::default(),
             backend,
             config,
         };

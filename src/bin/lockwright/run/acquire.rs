@@ -197,6 +197,7 @@ impl LockArgs {
 fn holder_name(holder: &TicketInfo) -> String {
     let client = holders::client_name(holder);
     match &holder.label {
+        _ if cli_support::is_for_cache(holder) => format!("a cache in {client}"),
         Some(label) => format!("{client} ({})", output::escape_controls(label)),
         None => client,
     }

@@ -7,14 +7,14 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use lockwright::cli_support::{Feature, Slot, backend_name, supports};
+use lockwright::cli_support::{Feature, Slot, backend_name, on_takeover, supports};
 use lockwright::{Client, LockError};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::exit::{self, CliError, Result};
 use crate::slots::SlotDate;
-use crate::{duration, output};
+use crate::{duration, holders, output};
 use acquire::LockArgs;
 use ancestors::Ancestors;
 use held::HeldLocks;
@@ -111,6 +111,7 @@ impl Run {
             signal = signals.recv() => return Ok(exit_code::from_signal(signal)),
         };
         self.check_support(&client)?;
+        on_takeover(&client, report_takeover);
 
         let ancestors = Ancestors::from_env();
         let admission = tokio::select! {
@@ -273,6 +274,13 @@ impl Run {
             _ => Ok(code),
         }
     }
+}
+
+fn report_takeover(lock: &str, holder: &str) {
+    output::report(&format!(
+        "took over lock {lock:?} from {}, whose lease expired: its work may be unfinished",
+        holders::name_in(holder)
+    ));
 }
 
 fn parse_keep(text: &str) -> Result<Duration, &'static str> {

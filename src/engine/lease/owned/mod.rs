@@ -10,6 +10,7 @@ mod duplicate;
 mod keep;
 mod recheck;
 mod request;
+mod takeover;
 mod tokens;
 mod transfer;
 mod wait;
@@ -43,6 +44,8 @@ pub struct OwnedTicket {
     queued_at: Option<Instant>,
     /// Only for a writer that has been queued, until it is granted the lock.
     aside: Option<Arc<Aside>>,
+    /// Only for a ticket that has been queued for a while.
+    holder_watch: Option<takeover::HolderWatch>,
     /// The start of the token range, once a renewal has extended it.
     range_start: AtomicI64,
     release_on_drop: AtomicBool,
@@ -58,6 +61,7 @@ impl OwnedTicket {
             in_flight: Mutex::new(None),
             queued_at: None,
             aside: None,
+            holder_watch: None,
             range_start: AtomicI64::new(0),
             release_on_drop: AtomicBool::new(true),
         }

@@ -22,6 +22,7 @@ impl OwnedTicket {
         // The reply to an earlier request would mislead the next wait.
         *self.in_flight() = None;
         self.aside = None;
+        self.report_takeover();
         let token = self.ticket.issue_token(granted);
         self.token = token;
         if token == granted && self.ticket.has_short_lease() {

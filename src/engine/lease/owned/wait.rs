@@ -178,6 +178,7 @@ impl OwnedTicket {
             }
             Ok(reply @ Reply::Queued { position }) => {
                 self.report_not_granted(reply);
+                self.watch_holders(position, wait.started);
                 wait.on_queued.inspect(|on_queued| on_queued(position));
                 Ok(Step::Wait { position })
             }

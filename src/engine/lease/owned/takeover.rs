@@ -1,0 +1,157 @@
+//! Tells whether a waiter got its lock because the holder's lease expired.
+//!
+//! A grant does not say why the lock became free, so a waiter follows the leases of the holders. It
+//! lists them once it has waited for a while, and again with each recheck shortly before a lease is
+//! due to end. A healthy holder has renewed by then, so it costs about one listing per lease. A grant
+//! counts as a takeover if it follows the end of a lease that was not renewed between two listings.
+//!
+//! The listings run in the background and have no timer, and the result is only logged. A takeover
+//! is missed if the waiter came too late for two listings, or the backend reports no leases.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::OwnedTicket;
+use crate::protocol::timing::RECHECK_INTERVAL;
+use crate::protocol::{LockInfo, TicketId, TicketInfo};
+use crate::sync::MutexExt;
+
+/// The waiters ahead may have crashed with the holder, so this many positions follow the leases. Each
+/// starts later than the one ahead by this fraction of a lease, because a listing includes the queue.
+const POSITIONS: u32 = 32;
+
+/// Rechecks are batched and listings are not, so a client that waits for more names sends none.
+const MAX_AWAITED_NAMES: usize = 64;
+
+/// The waiter's own lease sets the pace, up to this length, because the holder's is probably the same.
+const MAX_ASSUMED_LEASE: Duration = Duration::from_secs(30);
+
+/// What one waiter knows about the holders.
+pub(super) struct HolderWatch(Arc<Mutex<State>>);
+
+struct State {
+    /// The last part of a lease. It spans two rechecks, and a healthy holder does not reach it.
+    final_stretch: Duration,
+    next_listing: Instant,
+    first_to_expire: Option<Lease>,
+}
+
+struct Lease {
+    ticket: String,
+    /// The bounds on its end, unless it is renewed.
+    earliest_end: Instant,
+    latest_end: Instant,
+    /// Whether it has reached the final stretch without a renewal since the previous listing.
+    is_running_down: bool,
+    /// Whether no other client waits ahead, which would be the one to take over.
+    is_next: bool,
+}
+
+impl OwnedTicket {
+    /// Lists the holders if that is due. Called for each reply that leaves the ticket queued.
+    pub(super) fn watch_holders(&mut self, position: u64, waiting_since: Instant) {
+        let (lease, now) = (
+            self.ticket.request.lease.min(MAX_ASSUMED_LEASE),
+            Instant::now(),
+        );
+        let Some(position) = u32::try_from(position).ok().filter(|it| *it < POSITIONS) else {
+            return;
+        };
+        if now - waiting_since < lease / POSITIONS * (position + 1)
+            || self.session.waiting.awaited_names.get() > MAX_AWAITED_NAMES
+        {
+            return;
+        }
+        let HolderWatch(state) = self.holder_watch.get_or_insert_with(|| {
+            HolderWatch(Arc::new(Mutex::new(State {
+                final_stretch: (lease / 4).min(2 * RECHECK_INTERVAL),
+                next_listing: now,
+                first_to_expire: None,
+            })))
+        });
+        if !state.lock_unpoisoned().start_listing(now, lease) {
+            return;
+        }
+        let (state, backend, ticket) = (
+            state.clone(),
+            self.session.backend.clone(),
+            self.ticket.clone(),
+        );
+        self.session.tasks.spawn(async move {
+            let listing = backend.inspect_named(&ticket.request.lock).await;
+            let mut state = state.lock_unpoisoned();
+            match listing {
+                Ok(locks) => {
+                    state.update(Lease::first_to_expire(&locks, &ticket.request.ticket, now))
+                }
+                Err(_) => state.first_to_expire = None,
+            }
+        });
+    }
+
+    /// Reports the grant that has just arrived, if it is a takeover.
+    pub(super) fn report_takeover(&mut self) {
+        if let Some(HolderWatch(state)) = self.holder_watch.take()
+            && let Some(lease) = { state.lock_unpoisoned().first_to_expire.take() }
+            && lease.is_next
+            && lease.is_running_down
+            && lease.earliest_end <= Instant::now()
+        {
+            let holder = TicketId::parse(&lease.ticket).client;
+            self.session.takeovers.record(&self.ticket.request.lock, holder.as_str());
+        }
+    }
+}
+
+impl State {
+    /// Returns whether a listing is due, and if so postpones the next one by `interval`.
+    fn start_listing(&mut self, now: Instant, interval: Duration) -> bool {
+        let is_due = self.next_listing <= now;
+        if is_due {
+            self.next_listing = now + interval;
+        }
+        is_due
+    }
+
+    fn update(&mut self, listed: Option<Lease>) {
+        // A listing omits a hold that has just expired.
+        let Some(mut lease) = listed else {
+            return;
+        };
+        let now = Instant::now();
+        let until_final_stretch = (lease.earliest_end - now).saturating_sub(self.final_stretch);
+        let was_not_renewed = self.first_to_expire.as_ref().is_some_and(|previous| {
+            previous.ticket == lease.ticket && lease.earliest_end <= previous.latest_end
+        });
+        lease.is_running_down = was_not_renewed && until_final_stretch.is_zero();
+        self.next_listing = self.next_listing.min(now + until_final_stretch);
+        self.first_to_expire = Some(lease);
+    }
+}
+
+impl Lease {
+    /// Reads the reply to a listing that was requested at `sent_at` for the waiter `own_ticket`.
+    fn first_to_expire(locks: &[LockInfo], own_ticket: &str, sent_at: Instant) -> Option<Self> {
+        // A kept hold is meant to expire, and a cache leaves no work unfinished.
+        let is_working = |holder: &&TicketInfo| {
+            let id = TicketId::parse(&holder.ticket);
+            holder.ticket != own_ticket && !id.is_kept() && !id.is_for_cache()
+        };
+        let holders = locks.iter().flat_map(|lock| &lock.holders).filter(is_working);
+        let (left, holder) = holders.filter_map(|it| Some((it.left?, it))).min_by_key(|it| it.0)?;
+
+        let waiters = || locks.iter().flat_map(|lock| &lock.waiters);
+        let ahead = waiters().position(|it| it.ticket == own_ticket).unwrap_or(0);
+        // etcd rounds down to seconds, and the others to milliseconds.
+        let precision = Duration::from_millis(if left.subsec_nanos() == 0 { 1000 } else { 10 });
+        Some(Self {
+            ticket: holder.ticket.clone(),
+            earliest_end: sent_at + left.saturating_sub(Duration::from_millis(10)),
+            latest_end: Instant::now() + left + precision,
+            is_running_down: false,
+            is_next: waiters().take(ahead).all(|it| it.client == holder.client),
+        })
+    }
+}
