@@ -53,7 +53,14 @@ pub struct TicketInfo {
     pub left: Option<Duration>,
 }
 
+/// Starts the label of a ticket that only carries a message from one client to another.
+const SIGNAL_PREFIX: &str = "lockwright:";
+
 impl TicketInfo {
+    pub(crate) fn is_signal(&self) -> bool {
+        self.label.as_deref().is_some_and(|label| label.starts_with(SIGNAL_PREFIX))
+    }
+
     /// Describes a waiter from its stored fields. The storage formats encode "no owner" as an empty
     /// string or as the ticket itself.
     pub(crate) fn new(ticket: &str, owner: &str, permits: u32, limit: u32) -> Self {

@@ -7,7 +7,7 @@
 //! | `.c<length>v<number>` | The hold is covered by a [volume lease](super::volume) |
 //! | `.c` | Any other hold of a cache |
 //!
-//! Every backend stores tickets, and no released client or script interprets more than their client
+//! Every backend stores tickets, and no older client or script interprets more than their client
 //! and number. So a ticket can carry its tags without a change to any stored format.
 
 use std::fmt::Write;

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 use futures_util::{StreamExt, stream};
 use lru::LruCache;
 use tokio::time::{Instant, sleep};
 
+use super::timing::{MIN_LOOKUP_TIMEOUT, UNMARKED_READER_TIME, WRITE_HISTORY};
 use crate::engine::lease::owned::{OwnedTicket, Wait};
 use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
@@ -29,23 +29,12 @@ use crate::telemetry;
 /// This many names are kept, however old they are.
 const MIN_NAMES: usize = 10_000;
 
-/// Further names are kept for this long after later writes, which covers an ordinary failover. That
-/// matters to the caches that cannot be cleared: a `Cached`, and those of version 0.1.1 or earlier.
-const HISTORY: Duration = Duration::from_secs(60);
-
 const MAX_NAMES: usize = 100_000;
 
 /// With this many stems, all caches are cleared.
 const MAX_STEMS: usize = 1000;
 
 const MAX_CONCURRENT_WRITES: usize = 256;
-
-/// How long one repetition waits for its lock.
-const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The same if no reader is marked as a cache. A released client's cache may still be among them, and
-/// releases at once. Other readers must not keep a writer waiting that the application did not ask for.
-const UNMARKED_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct RecentWrites(Mutex<State>);
 
@@ -76,7 +65,7 @@ impl RecentWrites {
         names.put(lock.clone(), now);
         while names.len() > MIN_NAMES
             && (names.len() > MAX_NAMES
-                || names.peek_lru().is_some_and(|(_, at)| now - *at > HISTORY))
+                || names.peek_lru().is_some_and(|(_, at)| now - *at > WRITE_HISTORY))
             && let Some((name, _)) = names.pop_lru()
         {
             dropped.insert(&name);
@@ -176,8 +165,14 @@ async fn invalidate(session: &Arc<Session>, lock: &Arc<str>) -> Result<bool, Loc
     if readers.is_empty() {
         return Ok(true);
     }
+    tracing::trace!(lock = &**lock, "repeating an invalidation after a failover");
     let is_cached = readers.iter().any(|it| TicketId::parse(&it.ticket).is_for_cache());
-    let deadline = Instant::now() + if is_cached { TIMEOUT } else { UNMARKED_TIMEOUT };
+    let deadline = Instant::now()
+        + if is_cached {
+            MIN_LOOKUP_TIMEOUT
+        } else {
+            UNMARKED_READER_TIME
+        };
     let (lease, tags) = (session.config.lease, TicketTags::default());
     let ticket = session.register(lock.clone(), Kind::Write, 1, None, lease, &tags);
     let mut write = OwnedTicket::new(session.clone(), ticket);

@@ -4,7 +4,6 @@
 //! another waiter. A signal is released as soon as it is granted.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -22,6 +21,7 @@ pub struct Signal {
     pub lock: Arc<str>,
     /// The kind that the sender waits for. On ZooKeeper, it selects the queue.
     pub kind: Kind,
+    /// It starts with `lockwright:`.
     pub label: Arc<str>,
 }
 
@@ -77,8 +77,7 @@ impl<'a> Signals<'a> {
 pub async fn answer_writers(session: &Arc<Session>, hold: &Ticket) {
     hold.wanted().await;
     // Most loads end before a writer would miss their answer.
-    const FIRST_DELAY: Duration = POLL_INTERVAL.checked_div(4).unwrap();
-    sleep(FIRST_DELAY).await;
+    sleep(POLL_INTERVAL / 4).await;
     let (mut signals, label) = (Signals::new(session), Arc::<str>::from(ANSWER));
     loop {
         let next = Instant::now() + POLL_INTERVAL;

@@ -65,7 +65,16 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A cycle has this long to end by itself, through a timeout or a multi-lock that backs off.
 pub const MIN_CYCLE_TIME: Duration = Duration::from_secs(5);
 
-const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
+/// A client remembers at least this much of its writes, to repeat them after a failover. That matters
+/// to the caches that cannot be cleared instead: a `Cached`, and those of older clients.
+pub const WRITE_HISTORY: Duration = Duration::from_secs(60);
+
+/// How long such a repetition waits if no reader is marked as a cache. An older client's cache may still
+/// be among them, and releases at once. Other readers must not be held up by a write that no caller made.
+pub const UNMARKED_READER_TIME: Duration = Duration::from_millis(500);
+
+/// How long a lookup waits for others at the default lease, and a repetition for a cache.
+pub const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the default length of a volume lease. It grows with a client's lease above the default,
 /// which allows for long pauses.

@@ -137,7 +137,10 @@ impl Lease {
         // A kept hold is meant to expire, and a cache leaves no work unfinished.
         let is_working = |holder: &&TicketInfo| {
             let id = TicketId::parse(&holder.ticket);
-            holder.ticket != own_ticket && !id.is_kept() && !id.is_for_cache()
+            holder.ticket != own_ticket
+                && !id.is_kept()
+                && !id.is_for_cache()
+                && !holder.is_signal()
         };
         let holders = locks.iter().flat_map(|lock| &lock.holders).filter(is_working);
         let (left, holder) = holders.filter_map(|it| Some((it.left?, it))).min_by_key(|it| it.0)?;
