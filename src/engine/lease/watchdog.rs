@@ -87,7 +87,8 @@ impl Watchdog {
 ///
 /// While the client holds anything, each pass also probes the server, because the replacement of a
 /// dead one may grant the same locks to others. A short volume lease is renewed in every other pass,
-/// which serves as the probe of an idle cache.
+/// which serves as the probe of an idle cache. That is too rare with Sentinel or Cluster, where the
+/// manual allows a failover after 3 s.
 #[derive(Default)]
 struct Pass {
     overdue: Vec<Arc<Ticket>>,
@@ -121,7 +122,10 @@ impl Pass {
                 }
             }
         });
-        pass.must_probe |= !has_short_volume && session.registry.has_idle();
+        pass.must_probe |= match has_short_volume {
+            true => session.backend.can_change_primary(),
+            false => session.registry.has_idle(),
+        };
         pass
     }
 
