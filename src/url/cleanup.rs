@@ -57,7 +57,7 @@ fn unquote(mut text: &str) -> &str {
 
 /// Returns the part of the trailing `whitespace` that belongs to the URL's last value.
 ///
-/// Released clients may trim nothing. Where they can connect with such a URL, trimming would
+/// Older clients may trim nothing. Where they can connect with such a URL, trimming would
 /// select other locks or credentials than theirs.
 fn significant_whitespace<'a>(kind: BackendKind, url: &str, whitespace: &'a str) -> &'a str {
     let last_option = url

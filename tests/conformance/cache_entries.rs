@@ -114,7 +114,7 @@ async fn lookups_that_cache_nothing_evict_nothing() {
     }
 
     // Nor is a running load evicted.
-    let slow = || cache.get_with("slow", || loads.load(60 * SECOND));
+    let slow = || cache.get_with("slow", || loads.load(50 * SECOND));
     let (first, second) = tokio::join!(biased; slow(), async {
         for key in 300..1300 {
             get_or(&cache, &key.to_string(), 1).await;
@@ -209,7 +209,7 @@ async fn lost_volume_lease_withholds_its_entries_without_a_warning() -> Result {
     );
     let lines = logs::thread_lines();
     assert!(
-        lines.iter().all(|line| line.starts_with("DEBUG")),
+        lines.iter().all(|line| line.starts_with("DEBUG") || line.starts_with("TRACE")),
         "{lines:?}"
     );
     Ok(())

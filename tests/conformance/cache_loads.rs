@@ -229,7 +229,7 @@ async fn deadline_is_never_reset() {
 #[tokio::test(start_paused = true)]
 async fn callers_that_cannot_share_an_error_do_not_load_one_at_a_time() {
     let (cache, ..) = setup(8).await;
-    let fail = || sleep(SECOND).map(|()| Err::<u32, _>(anyhow::anyhow!("down")));
+    let fail = async || sleep(SECOND).map(|()| Err::<u32, _>(anyhow::anyhow!("down"))).await;
     let (results, waited) = timed(join_all((0..50).map(|_| cache.get("a", fail())))).await;
     assert!(results.iter().all(|result| result.is_err()));
     assert_eq!(waited, 3);
@@ -255,7 +255,8 @@ async fn load_outlasts_its_volume_lease_unless_the_key_is_written() -> Result {
             assert!(tokio::join!(write, sleep(9 * SECOND)).0);
             faults.end_outage();
         };
-        let owned = Owner::new().scope(cache.get_with("a", load));
+        let owner = Owner::new();
+        let owned = owner.scope(cache.get_with("a", load));
         let (keyed, single, owned, ()) = tokio::join!(
             cache.get_with("a", load),
             single.get_with(load),

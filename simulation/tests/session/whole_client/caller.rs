@@ -83,14 +83,14 @@ impl Caller {
         self.world.observer().check(property, holds, detail);
     }
 
-    /// Returns whether the traffic's promises do not apply to this caller.
+    /// Returns whether this caller may fail, although the program has steady traffic.
     pub fn is_sick(&self) -> bool {
         self.world.mode == Mode::OneSickParty && self.client == SICK_CLIENT
     }
 
     pub fn check_bound(&self, name: &str, started: Instant, bound: Option<Duration>) {
         let waited = started.elapsed();
-        let is_kept = self.is_sick() || bound.is_none_or(|bound| waited <= bound);
+        let is_kept = bound.is_none_or(|bound| waited <= bound);
         let detail = || format!("{name} took {waited:?}, and the bound is {bound:?}");
         self.check(Property::WaitIsBounded, is_kept, detail);
     }

@@ -74,7 +74,7 @@ pub fn one_sick_party() -> Program {
     let form = pick(&[Form::Get, Form::GetWith, Form::Single, Form::Page(3, None)]);
     let look_up = |load| Step::new(Action::Lookup(Lookup::new(HOT, form)), load);
     let mut jobs = Vec::new();
-    let sickness = match fastrand::u8(..4) {
+    let sickness = match fastrand::u8(..5) {
         // A reader dies, during its load or with the value in its cache.
         0 | 1 => {
             (traffic.lookup_delay, traffic.write_delay) = (SECOND, 8 * SECOND);
@@ -92,6 +92,20 @@ pub fn one_sick_party() -> Program {
             let (count, period) = (pick(&[1, 40]), SECOND);
             let lookup = look_up(vec![fault(Fault::Hang)]);
             Step::new(Action::Arrivals { count, period }, [lookup])
+        }
+        // One load hangs, and no write ends it.
+        3 => {
+            (traffic.lookup_delay, traffic.write_delay) = (Duration::ZERO, 60 * SECOND);
+            traffic.writers = 0;
+            let follower = Lookup {
+                bound: Some(61 * SECOND + traffic.lookup_bound()),
+                ..Lookup::new(HOT, form)
+            };
+            let follower = Step::new(Action::Lookup(follower), [sleep(traffic.load)]);
+            let (count, period) = (10, 3 * SECOND);
+            let followers = Step::new(Action::Arrivals { count, period }, [follower]);
+            let hung = look_up(vec![fault(Fault::Hang)]);
+            Step::new(Action::Join, [hung, in_order([sleep(SECOND), followers])])
         }
         // A writer dies.
         _ => {
@@ -252,21 +266,31 @@ impl Traffic {
 
     /// More workers than their pool or lock admits. Each job begins with a lookup.
     fn jobs(&self) -> Vec<Task> {
-        const WORKERS: u32 = 4;
-        let pool = LockStep::new("pool", Kind::Semaphore { limit: POOL_SIZE }, Style::Call);
-        let mut queue = pick(&[pool, LockStep::new("a", Kind::Fair, Style::Call)]);
+        let permit = |name| Target {
+            name,
+            kind: Kind::Semaphore { limit: POOL_SIZE },
+        };
+        let (pool, tenant) = (permit("pool"), permit("tenant"));
+        let fair = Target {
+            name: "a",
+            kind: Kind::Fair,
+        };
+        let workers = pick(&[
+            [vec![pool], vec![pool], vec![pool], vec![pool]],
+            [vec![fair], vec![fair], vec![fair], vec![fair, pool]],
+            [vec![tenant], vec![tenant], vec![pool], vec![pool, tenant]],
+        ]);
         let work = duration(&[20, 2000, 20_000]);
-        let bound = 2 * WORKERS * (self.lookup_bound() + work + self.slack);
-        let worker = |index| {
-            // One worker also needs a lock, which sorts before the semaphore.
-            if index == WORKERS - 1 && queue.targets[0].name == "pool" {
-                let kind = Kind::Exclusive;
-                queue.targets.insert(0, Target { name: "b", kind });
-            }
-            let job = lock(queue.clone(), bound, vec![self.lookup(), sleep(work)]);
+        let bound = 2 * workers.len() as u32 * (self.lookup_bound() + work + self.slack);
+        let worker = |targets| {
+            let queue = LockStep {
+                targets,
+                ..LockStep::new("a", Kind::Fair, Style::Call)
+            };
+            let job = lock(queue, bound, vec![self.lookup(), sleep(work)]);
             self.task(vec![Step::new(Action::Repeat(2), [job])])
         };
-        (0..WORKERS).map(worker).collect()
+        workers.map(worker).into()
     }
 
     /// A chain without a cycle: a write waits for a write that waits for the popular key.

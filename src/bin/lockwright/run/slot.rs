@@ -35,7 +35,7 @@ impl SlotArgs {
 pub struct Schedule {
     pub slot: Slot,
     date: SlotDate,
-    /// Whether `slot` is the date as released builds misread it.
+    /// Whether `slot` is the date as older builds misread it.
     is_misread: bool,
 }
 
@@ -67,7 +67,7 @@ impl Schedule {
         })
     }
 
-    /// Continues a record in which a released build has misread this spelling of the date. That
+    /// Continues a record in which an older build has misread this spelling of the date. That
     /// build may still run on other hosts, and would repeat or skip every slot with a correct record.
     async fn follow_record(&mut self) -> Result<(), LockError> {
         let Some(misreading) = self.date.misreading().and_then(SlotTime::new) else {

@@ -41,7 +41,7 @@ impl SlotDate {
         }
     }
 
-    /// Released builds read a compact date as Unix seconds. Returns the date that such a build meant
+    /// Older builds read a compact date as Unix seconds. Returns the date that such a build meant
     /// by `record`, if its seconds spell one.
     pub fn misread_as(record: SlotTime, now: SlotTime) -> Option<Self> {
         let seconds = record.0.is_multiple_of(1000).then_some(record.0 / 1000)?;
@@ -49,7 +49,7 @@ impl SlotDate {
         date.misreading().map(|_| date)
     }
 
-    /// Returns what released builds record for this date, if that is not its time.
+    /// Returns what older builds record for this date, if that is not its time.
     pub fn misreading(&self) -> Option<SystemTime> {
         self.compact.filter(|digits| *digits <= MAX_SECONDS).map(unix_time)
     }

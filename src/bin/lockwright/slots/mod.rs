@@ -25,7 +25,7 @@ pub enum Status {
     Ahead,
     /// Later than the clock in any time zone.
     Future,
-    /// Stored as released builds read a compact date.
+    /// Stored as older builds read a compact date.
     Misread,
 }
 
