@@ -63,8 +63,10 @@ impl<T> Cache<T> {
     /// Sets the lease of the cache's locks, which bounds how long a crashed process blocks a key.
     ///
     /// By default, a write has the client's lease. Cached values have 6 s, or the client's lease if
-    /// that is shorter, or a fifth of it if it is above 30 s. A load fails if an outage outlasts that.
-    /// A slow load may block writers for a sixth of it, or 5 s if that is longer. See [`Lock::lease`].
+    /// that is shorter, or a fifth of it if it is above 30 s. See [`Lock::lease`].
+    ///
+    /// A load may block a writer for this long, and at least 5 s. By default, that limit is the
+    /// client's lease.
     ///
     /// Redlock, etcd and ZooKeeper always use the client's lease.
     #[must_use]
@@ -83,7 +85,8 @@ impl<T> Cache<T> {
     }
 
     /// Makes a miss run its load without the read lock, and cache nothing, instead of waiting for
-    /// that lock for more than `limit`. While the client is disconnected, it does not wait at all.
+    /// that lock for more than `limit`. It does not wait at all while the client is disconnected, or
+    /// if the backend refuses the lock.
     ///
     /// This keeps a service up during an outage of the backend. No stale value is returned, but
     /// the data source then serves every lookup, and a load can run concurrently with a write.
@@ -110,12 +113,14 @@ impl<T> Cache<T> {
     /// Returns [`LoadError::Load`] if the load fails, and otherwise [`LoadError::Lock`] with:
     ///
     /// * Any error of [`Lock::lock`].
-    /// * [`LockError::Lost`] if the read lock is lost, which cancels the load.
-    /// * [`LockError::TimedOut`] if the load has kept a writer waiting for 5 s, or for a sixth of the
-    ///   [lease](Self::lease) if that is longer. That cancels the load.
-    /// * [`LockError::TimedOut`] after waiting for the read lock for two minutes, or two leases if
-    ///   that is longer. While others wait for a lock of an enclosing [`call`](Lock::call), the limit
-    ///   is about 5 s, because the two waits may be a deadlock.
+    /// * [`LockError::Lost`] if the read lock is lost and the key may have been written, which cancels
+    ///   the load.
+    /// * [`LockError::TimedOut`] if the load has kept a writer waiting for a [lease](Self::lease). That
+    ///   cancels the load.
+    /// * [`LockError::TimedOut`] after waiting for others for two minutes, or two leases if that is
+    ///   longer.
+    /// * [`LockError::TimedOut`] after about 5 s if the key's writer waits for a lock of an enclosing
+    ///   [`call`](Lock::call), which is a deadlock.
     /// * [`LockError::Refused`] if the capacity is zero, or the load needs its own value.
     ///
     /// # Panics
@@ -170,6 +175,7 @@ impl<T> Cache<T> {
     ///
     /// Each key is looked up as by [`get_with`](Self::get_with), and shares its load with other
     /// callers. `load` is usually called once. It is called again for keys that were being written.
+    /// Its error is shared only with callers that asked for all the keys that it was given.
     ///
     /// A key that `load` leaves out is absent from the result, and is not cached. To cache an
     /// absence, use `Option` as the value. Entries that were not asked for are ignored. The values
