@@ -1,6 +1,7 @@
 //! The trait that every backend implements.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
@@ -113,6 +114,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns whether one server stores both locks, as far as the client knows.
     fn is_same_shard(&self, _name: &str, _other: &str) -> bool {
         true
+    }
+
+    /// Returns how long a holder may take to hear of a waiter, beyond the time in transit.
+    fn event_delay(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Returns whether the client has used most of the room that the backend has for its tickets.

@@ -47,6 +47,7 @@ enum Bug {
 struct Faulty {
     inner: Arc<dyn Backend>,
     bug: Option<Bug>,
+    event_delay: Duration,
 }
 
 #[async_trait]
@@ -57,6 +58,10 @@ impl Backend for Faulty {
 
     fn clock(&self) -> Clock {
         self.inner.clock()
+    }
+
+    fn event_delay(&self) -> Duration {
+        self.event_delay
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
@@ -74,6 +79,13 @@ impl Backend for Faulty {
         };
         if !is_faked {
             let reply = self.inner.call(operation, request).await;
+            // A writer that is far back in the queue stays there.
+            if self.bug == Some(Bug::WriterNeverStepsAside)
+                && request.kind == Kind::Write
+                && matches!(reply, Ok(Reply::Queued { .. }))
+            {
+                return Ok(Reply::Queued { position: 64 });
+            }
             let hides_revocation = self.bug == Some(Bug::RevocationGoesUnnoticed)
                 && operation == Operation::Renew
                 && request.lease == COVERED_LEASE;
@@ -95,7 +107,6 @@ impl Backend for Faulty {
     async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
         match self.bug {
             Some(Bug::WriterNeverRevokes) => Ok(None),
-            Some(Bug::WriterNeverStepsAside) if name.starts_with(volume::PREFIX) => Ok(None),
             _ => self.inner.inspect_one(name).await,
         }
     }
@@ -221,6 +232,7 @@ async fn run(seed: u64, bug: Option<Bug>) {
         handle.backend = Arc::new(Faulty {
             inner: handle.backend,
             bug,
+            event_delay: Duration::ZERO,
         });
         let config = SessionConfig {
             client_id: id.to_owned(),
@@ -320,6 +332,37 @@ async fn write_of_many_cached_keys_waits_for_them_together() {
         times.push(started.elapsed());
     }
     assert!(times[1] < 10 * times[0], "{times:?}");
+}
+
+/// Behind a PostgreSQL pooler, a holder asks once a second whether a writer is queued just then.
+#[tokio::test(start_paused = true)]
+async fn writer_stays_queued_until_a_polling_reader_can_have_heard_of_it() {
+    let node = Node::new(LOCK_SCRIPT);
+    node.heal();
+    let [reader, writer] = ["reader", "writer"].map(|id| {
+        let mut handle = transport::open(&node, id);
+        handle.backend = Arc::new(Faulty {
+            inner: handle.backend,
+            bug: None,
+            event_delay: SECOND,
+        });
+        let config = SessionConfig {
+            client_id: id.to_owned(),
+            lease: 30 * SECOND,
+            unavailable_after: 3 * SECOND,
+        };
+        let table = LockTable::new(Session::start(handle, config), IdlePolicy::Release);
+        Cache::new(table, "c".to_owned(), 1)
+    });
+    reader.get_with("a", || async { Ok::<_, ()>(0) }).await.unwrap();
+    let observer = transport::open(&node, "observer").backend;
+    node.cut_off("reader");
+    tokio::spawn(async move { writer.write("a").await.map(drop) });
+    for (delay, waiters) in [(1200 * MILLI, 1), (SECOND, 0)] {
+        sleep(delay).await;
+        let lock = observer.inspect_one("c:a").await.unwrap().unwrap();
+        assert_eq!(lock.waiters.len(), waiters);
+    }
 }
 
 #[track_caller]

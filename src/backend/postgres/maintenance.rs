@@ -15,7 +15,7 @@ use super::schema::SchemaVersion;
 use crate::protocol::{Operation, Reply, Result};
 use crate::sync::MutexExt;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TICKETS_PER_POLL: usize = 5000;
 
 /// Sweeps are two leases apart, up to this limit.

@@ -23,6 +23,7 @@ mod schema;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::mpsc::unbounded_channel;
@@ -183,6 +184,13 @@ impl Backend for PostgresBackend {
 
     fn is_connected(&self) -> bool {
         !self.closer.signal().is_closed() && self.connection.info().is_some()
+    }
+
+    fn event_delay(&self) -> Duration {
+        match self.connection.info() {
+            Some(info) if !info.is_direct => maintenance::POLL_INTERVAL,
+            _ => Duration::ZERO,
+        }
     }
 
     fn close(&self) {

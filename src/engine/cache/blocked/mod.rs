@@ -225,6 +225,7 @@ async fn list(session: &Session, lock: &str) -> Option<Listing> {
         waiters: info.waiters,
         sent_at,
         received_at: Instant::now(),
+        event_delay: session.backend.event_delay(),
     })
 }
 

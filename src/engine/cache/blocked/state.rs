@@ -18,7 +18,8 @@
 //!
 //! With the default lease, a dead reader therefore delays a lookup by 0.4 s, or up to 0.8 s if it dies
 //! while it answers, plus a few round trips. It delays a write until its volume lease has ended, at
-//! most 6 s, and the next listing. A live load is waited for in the queue, unless it has run for 5 s.
+//! most 6 s, and the next listing. Where holds have no volume lease, it delays a write for the
+//! client's lease. A live load is waited for in the queue, unless it has run for 5 s.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -98,6 +99,8 @@ pub struct Listing {
     pub waiters: Vec<TicketInfo>,
     pub sent_at: Instant,
     pub received_at: Instant,
+    /// How long a live holder may take to hear of a waiter, assuming that it connects as we do.
+    pub event_delay: Duration,
 }
 
 /// A hold that has to be revoked if its volume lease has ended.
@@ -278,7 +281,7 @@ impl Writer {
                     return;
                 };
                 let is_head = listing.waiters.first().is_some_and(|it| self.is_own(it));
-                if quiet_for(quietest) >= SILENCE {
+                if quiet_for(quietest) >= SILENCE + listing.event_delay {
                     self.step_aside(listing, &quietest.client);
                 } else if quiet_for(quietest) >= POLL_INTERVAL && is_head && !has_reminded {
                     let has_reminded = true;
