@@ -1,7 +1,8 @@
 //! The loads in progress. The first caller for a key leads its *flight*, and the others follow.
 //!
 //! A caller joins only while the load has not started, or is known to hold its read lock. So no write
-//! can have completed between the start of a load and that of a call which receives its result.
+//! can have completed between the start of a load and that of a call which receives its result. It
+//! may also join a load that was cancelled for a writer, because that one shares no result.
 //!
 //! A follower can take over from a leader that is stuck. The former leader may still finish first,
 //! and its value then counts if it has held its read lock throughout.
@@ -262,14 +263,16 @@ impl<T> FlightLeader<T> {
     }
 
     /// Closes the flight with a value, which `store` may cache if the flight was still open. Returns
-    /// `false`, and does neither, if a follower that has joined a later leader could not use it.
+    /// `false`, and does neither, if a follower may have joined after a write.
     ///
     /// The read lock must be held until this has closed the flight. Otherwise a caller could join
     /// after a write, and receive the older value.
     pub fn close_with_value(&self, store: impl FnOnce()) -> bool {
         let mut flights = self.flights.0.lock_unpoisoned();
-        let is_protected = || self.attempt.started.get().is_some_and(Started::is_protected);
-        if self.is_replaced() && !is_protected() {
+        let started = self.attempt.started.get();
+        if started.is_some_and(Started::is_cancelled_for_writer)
+            || (self.is_replaced() && !started.is_some_and(Started::is_protected))
+        {
             return false;
         }
         let name = &self.flight.name;
