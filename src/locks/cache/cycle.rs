@@ -9,8 +9,9 @@
 //! A lookup passes on only labels above its own, so exactly one lookup of a cycle gives way.
 //!
 //! Some waits pass nothing on: those under a bare guard, in a load, on behalf of a caller in another
-//! process, for a semaphore, and in older clients. A cycle through one lasts until the load's limit or
-//! the lookup's deadline.
+//! process, for a semaphore or for any one of several locks, in a polling client, and in older
+//! clients. A multi-lock passes probes on to its first names only. A cycle through such a wait lasts
+//! until the load's limit or the lookup's deadline.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -18,7 +19,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::store::hash;
 use crate::engine::cache_timing::{MIN_CYCLE_TIME, PROBE_INTERVAL};
@@ -66,23 +67,24 @@ async fn chase(key: &LockEntry) -> Arc<str> {
 }
 
 impl Lock {
-    /// Passes probes on for as long as an acquire of this lock waits within a read/write lock. It
+    /// Passes probes on for as long as an acquire of this lock waits within another. It
     /// sends no probe of its own, because only a lookup gives way.
     pub(in crate::locks) async fn relay_probes(&self) -> Infallible {
-        let may_relay = Frames::current().locks().any(|view| view.kind.is_read_write())
+        let may_relay = Frames::current().has_reentrant_caller()
             && self.session().capabilities().supports(Feature::ContentionEvents)
             && !self.options.tags.is_for_cache
             && !self.has_choice();
         if !may_relay {
             return pending().await;
         }
+        // Most waits end before this, and then allocate nothing.
+        sleep(PROBE_INTERVAL).await;
         Box::pin(self.relay()).await
     }
 
     async fn relay(&self) -> Infallible {
         let mut signals = Signals::new(self.session());
         loop {
-            signals.keep_until(Instant::now() + PROBE_INTERVAL).await;
             let mut held = awaited_locks();
             // A callee that waits for its sibling would find the probes that it has passed on.
             held.retain(|view| self.names().all(|name| name != view.name()));
@@ -97,6 +99,7 @@ impl Lock {
                 }));
             }
             signals.replace(relayed).await;
+            signals.keep_until(Instant::now() + PROBE_INTERVAL).await;
         }
     }
 }

@@ -97,9 +97,11 @@ impl Caller {
                 // The lookup itself is one of the nested waits.
                 let may_be_in_cycle = !self.locks.is_empty()
                     && self.world.observer().nested_waits.started - nested_waits.ended >= 2;
+                // A nested load re-enters the read lock of the outer one, and so shares its limit.
+                let load_time = self.in_load_since.map_or(waited, |it| it.elapsed());
                 waited >= LOOKUP_TIMEOUT
                     || (may_be_in_cycle && waited >= MIN_CYCLE_TIME)
-                    || (has_loaded && waited >= self.load_limit())
+                    || (has_loaded && load_time >= self.load_limit())
             }
         }
     }

@@ -83,12 +83,18 @@ pub fn one_sick_party() -> Program {
             match fastrand::u8(..3) {
                 0 => in_order([vec![look_up(vec![])], dying].concat()),
                 1 => look_up(dying),
-                _ => Step::new(Action::AsOwner, [look_up(dying)]),
+                _ => {
+                    // An owner's lookup that is granted between two writes has the client's lease.
+                    traffic.write_delay = LEASE + 2 * SECOND;
+                    Step::new(Action::AsOwner, [look_up(dying)])
+                }
             }
         }
         // Every load of one process hangs.
         2 => {
-            (traffic.lookup_delay, traffic.write_delay) = (6 * SECOND, LEASE + 2 * SECOND);
+            // Each write can meet another of them.
+            let delay = traffic.writers * (LEASE + 2 * SECOND);
+            (traffic.lookup_delay, traffic.write_delay) = (6 * SECOND, delay);
             let (count, period) = (pick(&[1, 40]), SECOND);
             let lookup = look_up(vec![fault(Fault::Hang)]);
             Step::new(Action::Arrivals { count, period }, [lookup])
@@ -134,7 +140,7 @@ pub fn cycle() -> Program {
     let traffic = Traffic::new(&mut program, CLIENTS);
     let (keys, bound) = (
         &KEYS[..fastrand::usize(2..=3)],
-        9 * SECOND + 4 * traffic.slack,
+        10 * SECOND + 4 * traffic.slack,
     );
     let look_up = |key| {
         let lookup = Lookup {
@@ -147,6 +153,19 @@ pub fn cycle() -> Program {
     for (index, key) in keys.iter().enumerate() {
         let needs_next = match keys.get(index + 1) {
             Some(next) if one_in(3) => write(next, vec![]),
+            // The cycle passes through a party that holds no key.
+            Some(next) if index == 0 && one_in(3) => {
+                let plain = |body| {
+                    lock(
+                        LockStep::new("c:xx", Kind::Exclusive, Style::Call),
+                        bound,
+                        body,
+                    )
+                };
+                let party = plain(vec![sleep(SECOND), write(next, vec![])]);
+                program.tasks.push(traffic.task(vec![party]));
+                plain(vec![])
+            }
             next => look_up(next.unwrap_or(&keys[0])),
         };
         let (count, period) = (5, SECOND);
