@@ -10,10 +10,10 @@ use crate::backend::{BackendOptions, Fetch, PasswordSource, Provider};
 use crate::duration::{UnitWarning, WrittenDuration};
 use crate::engine::OpenStandby;
 use crate::error::ConnectError;
+use crate::protocol::timing::DEFAULT_LEASE;
 use crate::protocol::{Backend, MAX_LEASE, MIN_LEASE};
 use crate::url::{BackendKind, Password, Url};
 
-const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 const DEFAULT_UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
 const DEFAULT_NAMESPACE: &str = "lockwright";
 const MAX_IDENTIFIER_LEN: usize = 64;

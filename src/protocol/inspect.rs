@@ -54,7 +54,7 @@ pub struct TicketInfo {
 }
 
 /// Starts the label of a ticket that only carries a message from one client to another.
-const SIGNAL_PREFIX: &str = "lockwright:";
+pub(super) const SIGNAL_PREFIX: &str = "lockwright:";
 
 impl TicketInfo {
     pub(crate) fn is_signal(&self) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::inspect::SIGNAL_PREFIX;
 use super::{ALL_PERMITS, HANDOFF_LEASE, TicketId, generation, kept_ticket, ticket_number, volume};
 
 /// The lock primitive that a request belongs to.
@@ -137,9 +138,11 @@ impl Request {
 
     /// Returns whether a cache makes this request on its own behalf.
     pub fn is_for_cache(&self) -> bool {
+        let id = TicketId::parse(&self.ticket);
         self.lock.starts_with(volume::PREFIX)
             || self.lock.starts_with(generation::PREFIX)
-            || TicketId::parse(&self.ticket).is_for_cache()
+            || id.is_for_cache()
+            || id.label().is_some_and(|label| label.starts_with(SIGNAL_PREFIX))
     }
 
     /// Returns whether the lease is too short for the default waiter timeouts.

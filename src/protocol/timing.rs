@@ -8,6 +8,9 @@ use std::time::Duration;
 /// The shortest lease that the watchdog can keep renewed.
 pub const MIN_LEASE: Duration = Duration::from_secs(1);
 
+/// The lease of a client that sets none.
+pub const DEFAULT_LEASE: Duration = Duration::from_secs(30);
+
 /// The longest lease, including that of a kept hold.
 pub const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 

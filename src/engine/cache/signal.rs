@@ -8,11 +8,11 @@ use std::sync::Arc;
 use futures_util::future::{join_all, select_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::timing::POLL_INTERVAL;
+use super::timing::{POLL_INTERVAL, default_lease};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
-use crate::protocol::{Kind, TicketInfo, TicketTags};
+use crate::protocol::{Feature, Kind, TicketInfo, TicketTags};
 
 /// The label with which a load tells a waiting writer that it is making progress.
 const ANSWER: &str = "lockwright:loading";
@@ -42,6 +42,11 @@ impl<'a> Signals<'a> {
     /// Queues `signals`, and only then withdraws the earlier ones, so that no listing misses both.
     pub async fn replace(&mut self, signals: Vec<Signal>) {
         let session = self.session;
+        // A signal of a process that dies may become a hold, which no writer can revoke.
+        let lease = match session.capabilities().supports(Feature::PerLockLeases) {
+            true => default_lease(session.config.lease),
+            false => session.config.lease,
+        };
         let enqueue = |Signal { lock, kind, label }| {
             let kind = match kind {
                 Kind::Read | Kind::Write => Kind::Read,
@@ -51,7 +56,7 @@ impl<'a> Signals<'a> {
                 label: Some(label),
                 ..TicketTags::default()
             };
-            let ticket = session.register(lock, kind, 1, None, session.config.lease, &tags);
+            let ticket = session.register(lock, kind, 1, None, lease, &tags);
             OwnedTicket::new(session.clone(), ticket).enqueue()
         };
         let queued = join_all(signals.into_iter().map(enqueue)).await;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::timing::{RECHECK_INTERVAL, WATCHDOG_INTERVAL};
+use crate::protocol::timing::{DEFAULT_LEASE, RECHECK_INTERVAL, WATCHDOG_INTERVAL};
 
 /// The default length of a volume lease, and so the time for which a crashed reader delays a write.
 ///
@@ -79,7 +79,8 @@ pub const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Returns the default length of a volume lease. It grows with a client's lease above the default,
 /// which allows for long pauses.
 pub fn default_lease(client_lease: Duration) -> Duration {
-    client_lease.min(LEASE).max(client_lease / 5)
+    let scaled = client_lease.mul_f64(LEASE.div_duration_f64(DEFAULT_LEASE));
+    client_lease.min(LEASE).max(scaled)
 }
 
 /// Returns for how long a load may block a writer, given the lease that the application has chosen.
