@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Cache, LoadError, LockError, Owner};
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use crate::cache_support::{Counter, setup, timed};
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
@@ -133,6 +134,20 @@ async fn pages_share_the_absence_of_their_keys() -> Result {
 }
 
 /// A page that waited for `b` while it held `a` would block the write of `a`.
+#[tokio::test(start_paused = true)]
+async fn own_load_of_a_page_does_not_count_towards_its_deadline() -> Result {
+    let (cache, _, other) = setup(8).await;
+    let write = other.rw_lock("c:b").write().await?;
+    let load = async |keys: Vec<String>| {
+        sleep(100 * SECOND).await;
+        Ok::<_, LockError>(keys.into_iter().map(|key| (key, 1)))
+    };
+    let write = sleep(130 * SECOND).map(|()| drop(write));
+    let (page, ()) = tokio::join!(cache.get_many_with(["a", "b"], load), write);
+    assert_eq!(page?.len(), 2);
+    Ok(())
+}
+
 pub async fn page_holds_nothing_while_it_waits(backend: &Backend) -> Result {
     let ([reader, writer], table) = (backend.clients().await, Table::default());
     let (cache, writes) = (reader.cache("c", 8), writer.cache::<u32>("c", 8));

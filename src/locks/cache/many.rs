@@ -11,6 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
+use tokio::time::Instant;
 
 use super::access::Access;
 use super::core::{Core, Options};
@@ -101,10 +102,11 @@ impl<T: Send + Sync + 'static> Core<T> {
                     let mut found: HashMap<_, _> = found.into_iter().collect();
                     order.iter().map(|key| found.remove(key).map(Arc::new)).collect()
                 });
+                let started = Instant::now();
                 let values = self.run_shared(job, values).await?;
                 let loaded = keys.into_iter().zip(values);
                 lookup.found.extend(loaded.filter_map(|(key, value)| Some((key, value?))));
-                lookup.patience.on_load();
+                lookup.patience.on_own_load(started);
             }
             let Some(mut miss) = lookup.missing.pop_front() else {
                 break;

@@ -15,7 +15,7 @@ const MAX_USELESS_LOADS: u8 = 2;
 /// The state of one call, for all its keys.
 #[derive(Clone, Copy)]
 pub struct Patience {
-    /// It is never reset.
+    /// It is never reset, and only the caller's own loads postpone it.
     deadline: Instant,
     timeout: Duration,
     read_through_after: Option<Duration>,
@@ -66,6 +66,12 @@ impl Patience {
     /// Records that the lookup has waited for a load until now, and not for a lock.
     pub fn on_load(&mut self) {
         self.lock_wait_start = Instant::now();
+    }
+
+    /// Records a load of the caller's own, which is not a wait for others.
+    pub fn on_own_load(&mut self, started: Instant) {
+        self.deadline += started.elapsed();
+        self.on_load();
     }
 
     /// Records that a flight has ended without a result for this lookup.
