@@ -6,15 +6,16 @@
 //!
 //! # The life of an entry
 //!
-//! An entry's hold has a lease of ten minutes, so that an idle cache costs the server little. It is
-//! trusted only while the client also has a short [`volume`] lease, and while the cache's
-//! [`generation`] lasts. A hit reads the deadlines of all three, and sends nothing.
+//! An entry's hold has a lease of ten minutes, so that an idle cache costs the server little. That of
+//! a `Cached` has the client's lease. It is trusted only while the client also has a short [`volume`]
+//! lease, and while the cache's [`generation`] lasts. A hit reads the deadlines of all three, and
+//! sends nothing.
 //!
 //! | State | Event | Next state |
 //! |---|---|---|
 //! | Loading | The load returns a value | Valid. If a writer waits by then, the callers get the value, and the hold is released |
 //! | Loading | A writer waits | Loading. The load [answers](signal::answer_writers) the writer for its first 5 s |
-//! | Loading | The writer has waited for [`timing::load_limit`], a client lease by default | Gone. **The load is cancelled** with `TimedOut` |
+//! | Loading | A writer first waited [`timing::load_limit`] ago, a client lease by default, even if it has left since | Gone. **The load is cancelled** with `TimedOut` |
 //! | Loading | The volume lease ends | Loading, after a pause for a new hold. If the old one is gone, a writer waits, or the backend stays away for a client lease, **the load is cancelled** with `Lost` |
 //! | Loading | The hold itself expires, or the backend forgets it | Gone. **The load is cancelled** with `Lost` |
 //! | Valid | A writer waits, the cache is cleared, or the entry is evicted | Gone: the hold is released |
@@ -31,7 +32,8 @@
 //!
 //! 1. `try` for the exclusive lock `lockwright:volume:<client>:<n>`, unless another cache of the client
 //!    has this volume lease already.
-//! 2. `try` for a read lock on `lockwright:cache:<i>:<cache>`, the generation. A `Cached` has none.
+//! 2. `try` for a read lock on `lockwright:cache:<i>:<cache>`, the generation. A `Cached` has none, nor
+//!    does a lookup within an `Owner`, which caches nothing.
 //! 3. `try` for a read lock on `<cache>:<key>`, whose ticket names the volume lease.
 //!
 //! Later misses send only the third. If that is busy, the lookup queues with a short lease, and repeats
