@@ -21,6 +21,7 @@ pub mod codec;
 mod error;
 pub mod generation;
 mod inspect;
+pub mod log_name;
 mod pending;
 mod reply;
 mod request;

@@ -75,6 +75,11 @@ impl<'a> TicketId<'a> {
         self.client.is_kept() && !self.number.is_empty()
     }
 
+    /// Returns whether work may be running under the hold, which is not so for a kept one or a cache's.
+    pub fn is_for_work(self) -> bool {
+        !self.is_kept() && !self.is_for_cache()
+    }
+
     pub fn is_fair(self) -> bool {
         matches!(self.number.as_bytes(), [b'0', b'0'..=b'9', ..])
     }

@@ -133,7 +133,6 @@ async fn pages_share_the_absence_of_their_keys() -> Result {
     Ok(())
 }
 
-/// A page that waited for `b` while it held `a` would block the write of `a`.
 #[tokio::test(start_paused = true)]
 async fn own_load_of_a_page_does_not_count_towards_its_deadline() -> Result {
     let (cache, _, other) = setup(8).await;
@@ -148,6 +147,7 @@ async fn own_load_of_a_page_does_not_count_towards_its_deadline() -> Result {
     Ok(())
 }
 
+/// A page that waited for `b` while it held `a` would block the write of `a`.
 pub async fn page_holds_nothing_while_it_waits(backend: &Backend) -> Result {
     let ([reader, writer], table) = (backend.clients().await, Table::default());
     let (cache, writes) = (reader.cache("c", 8), writer.cache::<u32>("c", 8));

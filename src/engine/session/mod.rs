@@ -15,7 +15,6 @@
 pub mod deadlines;
 pub mod events;
 pub mod link;
-mod log_name;
 pub mod registry;
 pub mod release;
 pub mod renewal;

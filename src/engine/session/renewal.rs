@@ -15,7 +15,7 @@ use super::retry::RETRY_DELAY;
 use super::ticket::{PinnedTicket, Ticket};
 use crate::clock::Clock;
 use crate::protocol::timing::EARLY_RENEWAL_DELAY;
-use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint};
+use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint, log_name};
 
 const MAX_CONCURRENT_BATCHES: usize = 1000;
 
@@ -104,9 +104,11 @@ async fn renew_batch(backend: &dyn Backend, session: &Arc<Session>, tickets: &[A
             // The next pass retries, until the lease expires.
             Err(error) if ticket.is_held() && ticket.volume().is_none() => {
                 let lock = &ticket.request.lock;
-                session
-                    .failures
-                    .renewal_failed(lock, || super::log_name::of(session, lock), &error)
+                let name = || {
+                    let tickets = session.registry.filter(|_| true);
+                    log_name::of(lock, tickets.iter().map(|it| &it.request))
+                };
+                session.failures.renewal_failed(lock, name, &error)
             }
             Err(_) => {}
         }

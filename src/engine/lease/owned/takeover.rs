@@ -134,13 +134,9 @@ impl State {
 impl Lease {
     /// Reads the reply to a listing that was requested at `sent_at` for the waiter `own_ticket`.
     fn first_to_expire(locks: &[LockInfo], own_ticket: &str, sent_at: Instant) -> Option<Self> {
-        // A kept hold is meant to expire, and a cache leaves no work unfinished.
         let is_working = |holder: &&TicketInfo| {
             let id = TicketId::parse(&holder.ticket);
-            holder.ticket != own_ticket
-                && !id.is_kept()
-                && !id.is_for_cache()
-                && !holder.is_signal()
+            holder.ticket != own_ticket && id.is_for_work() && !holder.is_signal()
         };
         let holders = locks.iter().flat_map(|lock| &lock.holders).filter(is_working);
         let (left, holder) = holders.filter_map(|it| Some((it.left?, it))).min_by_key(|it| it.0)?;
