@@ -382,7 +382,7 @@ async fn unavailable_during_a_request() -> Result<()> {
     let no_replicas = replicated.lock("a").try_lock().await.unwrap_err();
     server.signal("STOP");
     let no_reply = client.lock("a").try_lock().await.unwrap_err();
-    // Whether a paused server causes a timeout or a lost connection depends on timing.
+    // Which limit a paused server reaches first depends on timing.
     let messages = documented("LockError::Unavailable");
     for error in [no_replicas, no_reply] {
         assert!(matches!(error, LockError::Unavailable(_)), "{error:?}");

@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::support::time::with_timeout;
 
-/// No stall of the machine ends a cache's lease of this length.
+/// No stall of the machine ends a cache's lease of this length. etcd and ZooKeeper use the client's.
 const CACHE_LEASE: Duration = Duration::from_secs(300);
 
 struct Clients {
@@ -24,7 +24,9 @@ pub async fn run(url: &str, namespace: &str) -> Result<()> {
     clients.running_job_is_skipped().await?;
     if !url.starts_with("redisson") {
         clients.periodic_slot_runs_once().await?;
-        clients.batch_is_invalidated_and_cleared().await?;
+        let is_ephemeral = url.starts_with("etcd") || url.starts_with("zookeeper");
+        let lease = (!is_ephemeral).then_some(CACHE_LEASE);
+        clients.batch_is_invalidated_and_cleared(lease).await?;
     }
     Ok(())
 }
@@ -57,8 +59,11 @@ impl Clients {
     }
 
     /// Both builds must agree on the locks that stand for the cache as a whole.
-    async fn batch_is_invalidated_and_cleared(&self) -> Result<()> {
-        let reader = self.first.cache::<u8>("catalog", 8).lease(CACHE_LEASE);
+    async fn batch_is_invalidated_and_cleared(&self, lease: Option<Duration>) -> Result<()> {
+        let mut reader = self.first.cache::<u8>("catalog", 8);
+        if let Some(lease) = lease {
+            reader = reader.lease(lease);
+        }
         let writer = self.second.cache::<u8>("catalog", 8);
         let get = async |value: u8| {
             let load = move |keys: Vec<String>| {

@@ -1,4 +1,4 @@
-//! Settings, slots and errors, which need no server.
+//! Settings, slots and errors.
 
 use lockwright::Config;
 
@@ -33,9 +33,18 @@ fn config_accepts_the_output_of_templates() -> TestResult {
 }
 
 #[tokio::test(start_paused = true)]
-async fn url_accepts_bare_seconds_credentials_and_foreign_options() -> TestResult {
-    let url = "memory://?lease=3000&user=a&password=b&pool_size=5&socket_timeout=1&charset=utf8";
+async fn url_accepts_bare_seconds_and_foreign_options() -> TestResult {
+    let url = "memory://?lease=3000&pool_size=5&socket_timeout=1&charset=utf8";
     let guard = Client::connect(url).await?.lock("a").await?;
     assert!((2900..=3000).contains(&guard.remaining().as_secs()));
     Ok(())
+}
+
+#[cfg(feature = "driver")]
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn url_accepts_credentials_as_options() -> TestResult {
+    let server = support::server::Server::start_with(&["--requirepass", "sesame"]);
+    let client = Client::connect(server.url() + "?user=default&password=sesame").await?;
+    Ok(client.lock("a").await?.unlock().await?)
 }
