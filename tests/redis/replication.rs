@@ -11,7 +11,7 @@ use crate::clients::{connect_patiently, wait_for_waiters, wait_until_no_locks};
 use crate::harness::FAILOVER_MARGIN;
 use crate::support::proxy::Proxy;
 use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
-use crate::support::time::{eventually, with_timeout, within};
+use crate::support::time::{eventually, with_timeout, with_timeout_after, within};
 use crate::{Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,17 +90,20 @@ async fn slot_does_not_succeed_with_an_unreplicated_record() -> Result {
     wait_for_replicas(&primary, 1).await;
     let url = primary.url() + "?replicas=1&lease=6s&unavailable_after=2s";
     let client = connect_patiently(Client::connect(url)).await;
-    // A new replica can take a second to send its first acknowledgement.
-    with_timeout("the replica", async {
-        while client.lock("job").lock().await.is_err() {}
-    })
-    .await;
-
     let work = async |_| {
         replica.signal("STOP");
         Ok::<_, LockError>(())
     };
-    let result = client.lock("job").call_once(SystemTime::now(), work).await;
+    let result = with_timeout_after("the result", 10 * SECOND, async {
+        loop {
+            match client.lock("job").call_once(SystemTime::now(), work).await {
+                // A slow replica has kept the work from starting.
+                Err(LockError::Unavailable(_)) => {}
+                result => break result,
+            }
+        }
+    })
+    .await;
     assert!(
         matches!(result, Err(LockError::Interrupted { .. })),
         "{result:?}"
