@@ -56,10 +56,31 @@ pub struct CachedRead {
     pub loaded_at: Timestamp,
 }
 
+/// A call of `call_once` that has run its work and returned `Ok`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct CompletedSlot {
+    pub actor: Actor,
+    pub slot: u64,
+    /// Read within the work.
+    pub ran_at: Timestamp,
+}
+
+/// A partition with two primaries, as the documentation allows it. Its effects can outlast each
+/// period by a lease.
+#[derive(Clone, Debug)]
+pub struct SplitBrain {
+    /// While the old primary may grant and renew locks, and record slots.
+    pub grants: Range<Timestamp>,
+    /// Until every writer has moved to the new primary.
+    pub stale_reads: Range<Timestamp>,
+}
+
 #[derive(Default)]
 pub struct History {
     holds: BTreeMap<(Timestamp, Actor), Hold>,
     pub cached_reads: Vec<CachedRead>,
+    pub slots: Vec<CompletedSlot>,
+    pub split_brains: Vec<SplitBrain>,
     /// The periods in which the backend may have lost data, as its documentation allows.
     pub data_loss: Vec<Range<Timestamp>>,
     /// The fault-free periods, in each of which every task must acquire a lock.
@@ -75,6 +96,14 @@ impl History {
     /// Returns the holds in order of acquisition.
     pub fn holds(&self) -> impl DoubleEndedIterator<Item = &Hold> {
         self.holds.values()
+    }
+
+    /// Returns the holds that were acquired in a period.
+    pub fn holds_during(&self, period: Range<Timestamp>) -> impl Iterator<Item = &Hold> {
+        let first = Actor { worker: 0, task: 0 };
+        self.holds
+            .range((period.start, first)..(period.end, first))
+            .map(|(_, hold)| hold)
     }
 
     pub fn latest_hold(&self, actor: Actor) -> Option<&Hold> {

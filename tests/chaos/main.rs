@@ -5,10 +5,16 @@
 //! the [`deployments`], each during a handoff. The [`checker`] then verifies exclusion, token order,
 //! the freshness of cached values, and progress. Start at [`supervisor`].
 //!
+//! `partitions` uses the same workers and checker, and cuts the servers off from each other.
+//!
 //! | Variable | Effect |
 //! |---|---|
 //! | `LOCKWRIGHT_SEED` | Repeats a sequence of faults and operations, though not their interleaving |
 //! | `LOCKWRIGHT_CHAOS_MINUTES` | Runs every fault, with successive seeds, for this long per backend |
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "the partition tests need Linux")
+)]
 
 use std::time::Duration;
 
@@ -18,6 +24,8 @@ mod clients;
 mod deployments;
 mod history;
 mod network;
+#[cfg(target_os = "linux")]
+mod partitions;
 mod resource;
 mod schedule;
 mod supervisor;

@@ -9,12 +9,13 @@ use std::thread;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::{CachedRead, History, Hold, Mode};
+use crate::history::{CachedRead, CompletedSlot, History, Hold, Mode};
 
 #[derive(Serialize, Deserialize)]
 enum Report {
     Hold(Hold),
     CachedRead(CachedRead),
+    Slot(CompletedSlot),
 }
 
 pub struct Resource {
@@ -69,6 +70,10 @@ impl State {
                     self.history.lock().unwrap().cached_reads.push(read);
                     true
                 }
+                Report::Slot(slot) => {
+                    self.history.lock().unwrap().slots.push(slot);
+                    true
+                }
             };
             if stream.write_all(&[is_accepted.into()]).is_err() {
                 return;
@@ -101,6 +106,10 @@ impl Connection {
 
     pub fn report(&mut self, read: CachedRead) {
         self.send(&Report::CachedRead(read));
+    }
+
+    pub fn report_slot(&mut self, slot: CompletedSlot) {
+        self.send(&Report::Slot(slot));
     }
 
     fn send(&mut self, report: &Report) -> bool {

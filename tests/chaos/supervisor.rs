@@ -18,14 +18,14 @@ use crate::resource::Resource;
 use crate::schedule::{self, Fault, Round, Target, Timing};
 use crate::support::time::with_timeout;
 use crate::support::worker::{self, Worker};
-use crate::workload::{self, DIRECTED_TASK, WorkerConfig};
+use crate::workload::{self, DIRECTED_TASK, Pace, WorkerConfig};
 use crate::{LEASE, MILLI, TASKS, WORKERS, checker};
 
 /// A default run starts no further round after this time.
 const BRIEF_RUN: Duration = Duration::from_secs(10);
 
 /// Long enough to indicate a hang rather than a busy machine.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(45);
+pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The time allowed for each step of the staged handoff, which a fault may rightly block. Missing
 /// it only changes where the fault strikes.
@@ -59,7 +59,7 @@ pub fn run<D: Deployment>(test: &'static str) {
     });
 }
 
-fn env_number(name: &str) -> Option<u64> {
+pub fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
 }
@@ -93,6 +93,7 @@ impl<D: Deployment> Supervisor<D> {
             url: self.deployment.url(index),
             resource_port: self.resource.port(),
             workload: D::WORKLOAD,
+            pace: Pace::Handoffs,
             seed: self.rng.u64(..),
         };
         Worker::start(
@@ -256,6 +257,6 @@ impl<D: Deployment> Supervisor<D> {
 }
 
 /// Returns the tasks that run random operations.
-fn actors() -> impl Iterator<Item = Actor> {
+pub fn actors() -> impl Iterator<Item = Actor> {
     (0..WORKERS).flat_map(|worker| (0..TASKS).map(move |task| Actor { worker, task }))
 }

@@ -1,6 +1,6 @@
 //! A worker process: several tasks that run random operations, and one that the supervisor directs.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use fastrand::Rng;
 use futures_util::future::try_join_all;
@@ -8,10 +8,10 @@ use lockwright::{Cache, Client, Guard, LoadError, Lock, LockError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::history::{Actor, CachedRead, Hold, Mode, Timestamp, now};
+use crate::history::{Actor, CachedRead, CompletedSlot, Hold, Mode, Timestamp, now};
 use crate::resource::Connection;
 use crate::support::worker;
-use crate::{LEASE, MILLI, TASKS};
+use crate::{LEASE, MILLI, TASKS, WORKERS};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -28,11 +28,31 @@ pub const DIRECTED_LOCK: &str = "directed";
 
 pub const DIRECTED_TASK: usize = TASKS;
 
+/// Keeps acquiring a lock that no other task uses, to show when the worker can get locks at all.
+pub const PROBE_TASK: usize = TASKS + 1;
+
+/// A key that is written only on the supervisor's command, so that a stale value stays.
+const QUIET_KEY: &str = "quiet";
+
+pub const QUIET_LOCK: &str = "cache:quiet";
+
+const JOB: &str = "job";
+
+/// What the workload is tuned for.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub enum Pace {
+    /// As many handoffs as possible.
+    Handoffs,
+    /// Light enough for many deployments side by side. It adds the probe, the quiet key and a job.
+    Partitions,
+}
+
 /// The operations that a backend supports.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Workload {
     pub has_semaphores: bool,
     pub has_caches: bool,
+    pub has_slots: bool,
     /// Whether plain, fair and read/write locks of the same name exclude each other.
     pub mixes_kinds: bool,
 }
@@ -41,6 +61,7 @@ impl Workload {
     pub const FULL: Self = Self {
         has_semaphores: true,
         has_caches: true,
+        has_slots: true,
         mixes_kinds: true,
     };
 }
@@ -51,19 +72,25 @@ pub struct WorkerConfig {
     pub url: String,
     pub resource_port: u16,
     pub workload: Workload,
+    pub pace: Pace,
     pub seed: u64,
 }
 
 /// Runs until the supervisor sends `end`. `hold` starts the directed task, and `release` stops it.
+/// `write` writes the quiet key once, and `memory` reports the size of the process.
 pub async fn run_worker(config: WorkerConfig) {
     // The directed task has its own connection, so other tasks' stalled requests cannot delay it.
     let (client, directed_client) = tokio::join!(connect(&config.url), connect(&config.url));
-    let cache = client.cache(CACHE, CACHE_KEYS.len());
+    let cache = client.cache(CACHE, CACHE_KEYS.len() + 1);
     let task = |index| Task::new(&config, index, &client);
     let writers = (0..TASKS).map(|index| tokio::spawn(task(index).run_random()));
     // A task of its own, so that it keeps reading while the others wait for locks.
     let reader = config.workload.has_caches.then(|| tokio::spawn(task(0).read_cache(cache)));
-    let mut tasks = try_join_all(writers.chain(reader));
+    let is_partitioned = config.pace == Pace::Partitions;
+    let probe = is_partitioned.then(|| tokio::spawn(task(PROBE_TASK).probe()));
+    let has_job = is_partitioned && config.workload.has_slots;
+    let job = has_job.then(|| tokio::spawn(task(0).run_job()));
+    let mut tasks = try_join_all(writers.chain(reader).chain(probe).chain(job));
     let mut directed = Task::new(&config, DIRECTED_TASK, &directed_client);
     let mut commands = worker::commands();
     let mut should_hold = false;
@@ -72,6 +99,8 @@ pub async fn run_worker(config: WorkerConfig) {
             command = commands.recv() => match command.as_deref() {
                 Some("hold") => should_hold = true,
                 Some("release") => should_hold = false,
+                Some("write") => drop(tokio::spawn(task(PROBE_TASK + 1).write_quiet_key())),
+                Some("memory") => report_memory(),
                 _ => break,
             },
             () = directed.hold_until_lost(), if should_hold => {}
@@ -81,6 +110,25 @@ pub async fn run_worker(config: WorkerConfig) {
     tokio::join!(client.close(), directed_client.close());
     tasks.await.expect("no task panics");
     worker::report("done");
+}
+
+fn report_memory() {
+    let status = std::fs::read_to_string("/proc/self/status").expect("read the process status");
+    let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    worker::report(&format!("memory {}", resident.expect("a size")));
+}
+
+fn probe_lock(worker: usize) -> String {
+    format!("probe-{worker}")
+}
+
+/// Returns the names that must be on the shard that is partitioned.
+pub fn staged_names() -> impl Iterator<Item = String> {
+    let names = [DIRECTED_LOCK, QUIET_LOCK, JOB].map(str::to_owned);
+    names
+        .into_iter()
+        .chain([format!("{JOB}:slot")])
+        .chain((0..WORKERS).map(probe_lock))
 }
 
 /// Retries, because the backend may still be starting or recovering.
@@ -123,6 +171,7 @@ struct Task {
     client: Client,
     resource: Connection,
     workload: Workload,
+    pace: Pace,
     rng: Rng,
 }
 
@@ -136,6 +185,7 @@ impl Task {
             client: client.clone(),
             resource: Connection::to(config.resource_port),
             workload: config.workload,
+            pace: config.pace,
             rng: Rng::with_seed(config.seed ^ task as u64),
         }
     }
@@ -144,9 +194,21 @@ impl Task {
         loop {
             let Operation { lock, mode, names } = self.random_operation();
             let hold_time = self.random_duration(&[0, 1, 1, 5, 60]);
-            let think_time = self.random_duration(&[0, 0, 300]);
+            let think_time = match self.pace {
+                Pace::Handoffs => self.random_duration(&[0, 0, 300]),
+                Pace::Partitions => self.random_duration(&[500, 5000, 5000]),
+            };
             let unlocks_explicitly = self.rng.bool();
-            match self.acquire(lock).await {
+            let (started, description) = (now(), format!("{lock:?}"));
+            let result = self.acquire(lock).await;
+            if now() - started > 10 * LEASE {
+                let (actor, result) = (self.actor, result.as_ref().map(Option::is_some));
+                eprintln!(
+                    "{actor:?} waited from {started:.1?} to {:.1?} for {description}: {result:?}",
+                    now()
+                );
+            }
+            match result {
                 Ok(Some(guard)) => {
                     self.critical_section(&guard, mode, names, hold_time).await;
                     if unlocks_explicitly {
@@ -163,10 +225,20 @@ impl Task {
 
     async fn read_cache(mut self, cache: Cache<Timestamp>) {
         loop {
-            let (key, started_at) = (self.random_cache_key(), now());
+            let is_quiet = self.pace == Pace::Partitions && self.rng.bool();
+            let key = if is_quiet {
+                QUIET_KEY
+            } else {
+                self.random_cache_key()
+            };
+            let started_at = now();
             let load = || async { Ok::<_, LockError>(now()) };
             // The limit keeps one key from holding up the hits on the others.
-            match timeout(100 * MILLI, cache.get_with(key, load)).await {
+            let limit = match self.pace {
+                Pace::Handoffs => 100 * MILLI,
+                Pace::Partitions => LEASE,
+            };
+            match timeout(limit, cache.get_with(key, load)).await {
                 Ok(Ok(loaded_at)) => self.resource.report(CachedRead {
                     actor: self.actor,
                     name: format!("{CACHE}:{key}"),
@@ -177,7 +249,58 @@ impl Task {
                 Ok(Err(LoadError::Lock(LockError::Closed))) => return,
                 Ok(Err(error)) => panic!("{error}"),
             }
-            sleep(self.random_duration(&[20])).await;
+            let pause = match self.pace {
+                Pace::Handoffs => self.random_duration(&[20]),
+                Pace::Partitions => self.random_duration(&[1000]),
+            };
+            sleep(pause).await;
+        }
+    }
+
+    async fn probe(mut self) {
+        let lock = self.client.lock(probe_lock(self.actor.worker));
+        while self.hold_briefly(&lock).await != Err(LockError::Closed) {
+            sleep(500 * MILLI).await;
+        }
+    }
+
+    async fn write_quiet_key(mut self) {
+        let lock = self.client.rw_lock(QUIET_LOCK).write().timeout(2 * LEASE);
+        // A partition may rightly prevent the write.
+        let _ = self.hold_briefly(&lock).await;
+    }
+
+    async fn hold_briefly(&mut self, lock: &Lock) -> Result<(), LockError> {
+        let guard = lock.lock().await?;
+        self.critical_section(&guard, Mode::Exclusive, None, Duration::ZERO).await;
+        Ok(())
+    }
+
+    /// Every worker calls the job for each slot in turn, and repeats a call that has failed.
+    async fn run_job(mut self) {
+        let (lock, mut slot) = (self.client.lock(JOB), 0);
+        loop {
+            let time = UNIX_EPOCH + Duration::from_secs(1_000_000_000 + slot);
+            match lock.call_once(time, async |_| Ok(now())).await {
+                Ok(ran_at) => {
+                    if let Some(ran_at) = ran_at {
+                        let actor = self.actor;
+                        self.resource.report_slot(CompletedSlot {
+                            actor,
+                            slot,
+                            ran_at,
+                        });
+                        sleep(self.random_duration(&[1000])).await;
+                    }
+                    slot += 1;
+                }
+                Err(LockError::Closed) => return,
+                Err(
+                    LockError::Unavailable(_) | LockError::Lost | LockError::Interrupted { .. },
+                ) => {}
+                Err(error) => panic!("{error}"),
+            }
+            sleep(self.random_duration(&[4000])).await;
         }
     }
 
@@ -264,10 +387,16 @@ impl Task {
             if !self.resource.access(&hold) {
                 hold.rejected_at.get_or_insert_with(now);
             }
-            if hold.rejected_at.is_none() && hold.held_at - acquired_at > duration {
+            // In a split brain, a rejected holder may never lose its lock.
+            let awaits_loss = hold.rejected_at.is_some() && self.pace == Pace::Handoffs;
+            if !awaits_loss && hold.held_at - acquired_at > duration {
                 return;
             }
-            sleep(duration.min(20 * MILLI)).await;
+            let interval = match self.pace {
+                Pace::Handoffs => 20 * MILLI,
+                Pace::Partitions => 400 * MILLI,
+            };
+            sleep(duration.min(interval)).await;
             hold.held_at = now();
         }
     }

@@ -92,7 +92,11 @@ pub struct Admin(Conn);
 
 impl Admin {
     pub async fn connect(server: &Service) -> Self {
-        let url = format!("{}?prefer_socket=false", server.url());
+        Self::at(&server.url()).await
+    }
+
+    pub async fn at(url: &str) -> Self {
+        let url = format!("{url}?prefer_socket=false");
         Self(Conn::from_url(url).await.expect("connect to the server"))
     }
 

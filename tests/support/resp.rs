@@ -1,7 +1,7 @@
 //! A minimal blocking RESP client, for inspecting a server without using any library code.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// A RESP reply, with its exact type and bytes.
@@ -53,7 +53,11 @@ pub struct Connection {
 
 impl Connection {
     pub fn to(port: u16) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).expect("connect to the server");
+        Self::at(SocketAddr::from(([127, 0, 0, 1], port)))
+    }
+
+    pub fn at(address: SocketAddr) -> Self {
+        let stream = TcpStream::connect(address).expect("connect to the server");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
         stream.set_nodelay(true).expect("set TCP_NODELAY");
         Self {

@@ -4,6 +4,7 @@
 //! that tests cause.
 
 use std::borrow::Borrow;
+use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -276,6 +277,12 @@ fn spawn(kind: &Kind, dir: &Path, port: u16, peer_ports: &[u16]) -> Option<Child
 
 /// For a standby, `peer_ports` holds the port of its primary.
 fn postgres(dir: &Path, port: u16, peer_ports: &[u16]) -> Command {
+    let primary = peer_ports.first().map(|&port| SocketAddr::from(([127, 0, 0, 1], port)));
+    postgres_command(dir, port, primary)
+}
+
+/// Creates a database in `dir`, or clones `primary`, unless it has one. Returns the server's command.
+pub fn postgres_command(dir: &Path, port: u16, primary: Option<SocketAddr>) -> Command {
     // Debian installs the binaries in a directory per version, outside `PATH`.
     let program = |name: &str| {
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
@@ -286,15 +293,13 @@ fn postgres(dir: &Path, port: u16, peer_ports: &[u16]) -> Command {
         unprivileged(command, dir)
     };
     let is_empty = !dir.join("PG_VERSION").exists();
-    if is_empty && let [primary_port] = peer_ports {
+    if is_empty && let Some(primary) = primary {
         // The server rejects a data directory that other users can read.
         std::fs::set_permissions(dir, PermissionsExt::from_mode(0o700))
             .expect("chmod the data directory");
         let mut clone = program("pg_basebackup");
         clone.args(["--write-recovery-conf", "--no-sync", "--checkpoint=fast"]);
-        clone.arg(format!(
-            "--dbname=postgres://postgres@127.0.0.1:{primary_port}"
-        ));
+        clone.arg(format!("--dbname=postgres://postgres@{primary}"));
         assert!(clone.status().expect("pg_basebackup runs").success());
     } else if is_empty {
         let mut init = program("initdb");

@@ -4,6 +4,7 @@
 //! reads one command per line and reports events as `@<event> <payload>` lines.
 
 use std::io::{BufRead, BufReader, Write, stdin, stdout};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::LazyLock;
@@ -26,7 +27,19 @@ pub struct Worker {
 impl Worker {
     /// Runs `test` (its full module path) in a child process, where [`config`] returns `config`.
     pub fn start(test: &str, config: &str) -> Self {
-        let mut command = Command::new(std::env::current_exe().expect("path of the test binary"));
+        let binary = std::env::current_exe().expect("path of the test binary");
+        Self::run_test(Command::new(binary), test, config)
+    }
+
+    /// Like [`start`](Self::start), as another user. It needs Linux and root.
+    pub fn start_as(uid: u32, test: &str, config: &str) -> Self {
+        // That user may not be allowed to search the directories above the binary.
+        let mut command = Command::new("/proc/self/exe");
+        command.uid(uid).gid(uid);
+        Self::run_test(command, test, config)
+    }
+
+    fn run_test(mut command: Command, test: &str, config: &str) -> Self {
         command
             .args(["--exact", test, "--nocapture", "--include-ignored"])
             .env(CONFIG_VARIABLE, config);

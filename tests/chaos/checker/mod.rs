@@ -1,7 +1,8 @@
 //! Finds violations of `docs/guarantees.md` in a history. Start at [`check`].
 //!
-//! The checker is a pure function and knows no backend. The only exception to its rules is data
-//! loss: a forgotten holder may continue for up to a lease, and hand off locally with old tokens.
+//! The checker is a pure function and knows no backend. The only exceptions to its rules are data
+//! loss and a split brain: a forgotten holder may continue for up to a lease, and hand off locally
+//! with old tokens.
 
 mod tests;
 
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::LEASE;
-use crate::history::{Actor, CachedRead, History, Hold, Mode, Timestamp};
+use crate::history::{Actor, CachedRead, CompletedSlot, History, Hold, Mode, Timestamp};
 
 #[derive(PartialEq, Debug)]
 pub enum Violation<'a> {
@@ -28,6 +29,11 @@ pub enum Violation<'a> {
     StaleRead {
         write: &'a Hold,
         read: &'a CachedRead,
+    },
+    /// Two calls have succeeded for one slot.
+    RepeatedSlot {
+        earlier: &'a CompletedSlot,
+        later: &'a CompletedSlot,
     },
     NoProgress {
         actor: Actor,
@@ -52,10 +58,32 @@ pub fn check<'a>(history: &'a History, actors: &[Actor]) -> Vec<Violation<'a>> {
         let holds = locks.get(&*read.name).map_or(&[][..], Vec::as_slice);
         violations.extend(check_freshness(history, holds, read));
     }
-    let is_unreported = |hold: &&Hold| hold.rejected_at.is_some_and(|at| hold.held_at > at + LEASE);
-    violations.extend(history.holds().filter(is_unreported).map(Violation::UnreportedLoss));
+    violations.extend(history.holds().filter_map(|hold| check_loss(history, hold)));
+    violations.extend(check_slots(history));
     violations.extend(check_progress(history, actors));
     violations
+}
+
+/// In a split brain, the resource can also reject the holder on the new primary, which loses nothing.
+fn check_loss<'a>(history: &History, hold: &'a Hold) -> Option<Violation<'a>> {
+    let rejected_at = hold.rejected_at.filter(|at| hold.held_at > *at + LEASE)?;
+    let mut windows = history.split_brains.iter().map(|split| with_lease(&split.grants));
+    (!windows.any(|window| window.contains(&rejected_at)))
+        .then_some(Violation::UnreportedLoss(hold))
+}
+
+/// A slot that the old primary has recorded can run again at any later time.
+fn check_slots(history: &History) -> Vec<Violation<'_>> {
+    let is_durable = |run: &&CompletedSlot| {
+        !history.split_brains.iter().any(|split| split.grants.contains(&run.ran_at))
+    };
+    let mut last_runs = BTreeMap::new();
+    let runs = history.slots.iter().filter(is_durable);
+    runs.filter_map(|later| {
+        let earlier = last_runs.insert(later.slot, later)?;
+        Some(Violation::RepeatedSlot { earlier, later })
+    })
+    .collect()
 }
 
 fn check_exclusion<'a>(history: &History, holds: &[&'a Hold]) -> Vec<Violation<'a>> {
@@ -112,15 +140,19 @@ fn check_token_order<'a>(history: &History, holds: &[&'a Hold]) -> Vec<Violation
 }
 
 /// After data loss, a forgotten entry may be served for a lease. A load that ran beside a forgotten
-/// writer may be stale until the next write.
+/// writer may be stale until the next write. After a split brain, writers repeat their invalidations.
 fn check_freshness<'a>(
     history: &History,
     holds: &[&'a Hold],
     read: &'a CachedRead,
 ) -> Option<Violation<'a>> {
+    let mut windows = history.split_brains.iter().map(|split| with_lease(&split.stale_reads));
+    if windows.any(|window| window.contains(&read.started_at)) {
+        return None;
+    }
     let is_excused = |write: &Hold| {
         history.data_loss.iter().any(|loss| {
-            let window = loss.start..loss.end + LEASE;
+            let window = with_lease(loss);
             window.contains(&write.acquired_at)
                 && (window.contains(&read.started_at) || window.contains(&read.loaded_at))
         })
@@ -137,9 +169,7 @@ fn check_progress<'a>(history: &'a History, actors: &[Actor]) -> Vec<Violation<'
     let mut violations = Vec::new();
     for during in &history.recoveries {
         for &actor in actors {
-            let is_progress =
-                |hold: &Hold| hold.actor == actor && during.contains(&hold.acquired_at);
-            if !history.holds().any(is_progress) {
+            if !history.holds_during(during.clone()).any(|hold| hold.actor == actor) {
                 violations.push(Violation::NoProgress { actor, during });
             }
         }
@@ -152,8 +182,13 @@ fn excused_until(history: &History, hold: &Hold) -> Option<Timestamp> {
     history
         .data_loss
         .iter()
-        .map(|loss| loss.start..loss.end + LEASE)
+        .chain(history.split_brains.iter().map(|split| &split.grants))
+        .map(with_lease)
         .filter(|window| window.contains(&hold.acquired_at))
         .map(|window| window.end)
         .max()
+}
+
+fn with_lease(period: &Range<Timestamp>) -> Range<Timestamp> {
+    period.start..period.end + LEASE
 }

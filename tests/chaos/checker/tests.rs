@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
-use super::Violation::{Exclusion, NoProgress, StaleRead, TokenOrder, UnreportedLoss};
+use super::Violation::{
+    Exclusion, NoProgress, RepeatedSlot, StaleRead, TokenOrder, UnreportedLoss,
+};
 use super::check;
 use crate::history::Mode::{self, Exclusive, Permit, Read};
-use crate::history::{Actor, CachedRead, History, Hold, Timestamp};
+use crate::history::{Actor, CachedRead, CompletedSlot, History, Hold, SplitBrain, Timestamp};
 
 const ACTOR: Actor = Actor { worker: 0, task: 0 };
 
@@ -157,4 +159,53 @@ fn rejects_a_cached_value_from_before_a_write() {
     assert!(!is_stale(Exclusive, 11..12, None));
     assert!(!is_stale(Exclusive, 1..12, Some(9..10)));
     assert!(is_stale(Exclusive, 1..14, Some(9..10)));
+}
+
+/// With the lease, overlaps are allowed until 23 s, and stale reads until 33 s.
+fn with_split_brain(mut history: History) -> History {
+    history.split_brains.push(SplitBrain {
+        grants: seconds(10..20),
+        stale_reads: seconds(10..30),
+    });
+    history
+}
+
+#[test]
+fn overlap_must_end_within_a_lease_of_a_split_brain() {
+    for (end, is_allowed) in [(23, true), (24, false)] {
+        let holds = [hold(Exclusive, 1, 0..end), hold(Exclusive, 2, 15..40)];
+        let history = with_split_brain(history(&holds));
+        assert_eq!(check(&history, &[]).is_empty(), is_allowed);
+    }
+}
+
+#[test]
+fn value_must_be_fresh_after_a_split_brain() {
+    for (started_at, is_allowed) in [(32, true), (33, false)] {
+        let mut history = with_split_brain(history(&[hold(Exclusive, 1, 15..16)]));
+        history.cached_reads.push(CachedRead {
+            actor: ACTOR,
+            name: "a".into(),
+            started_at: Timestamp::from_secs(started_at),
+            loaded_at: Timestamp::from_secs(12),
+        });
+        assert_eq!(check(&history, &[]).is_empty(), is_allowed);
+    }
+}
+
+#[test]
+fn only_a_slot_from_a_split_brain_may_succeed_again() {
+    for (first_at, is_allowed) in [(9, false), (15, true), (21, false)] {
+        let mut history = with_split_brain(History::default());
+        history.slots.extend([first_at, 50].map(|at| CompletedSlot {
+            actor: ACTOR,
+            slot: 1,
+            ran_at: Timestamp::from_secs(at),
+        }));
+        match check(&history, &[])[..] {
+            [] => assert!(is_allowed),
+            [RepeatedSlot { .. }] => assert!(!is_allowed),
+            ref other => panic!("{other:?}"),
+        }
+    }
 }

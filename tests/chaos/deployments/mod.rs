@@ -10,7 +10,7 @@ mod consensus;
 #[cfg(feature = "etcd")]
 mod etcd;
 #[cfg(feature = "mysql")]
-mod mysql;
+pub mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redisson;

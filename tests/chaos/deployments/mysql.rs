@@ -1,5 +1,7 @@
 //! A MariaDB or MySQL primary with a lossless semisynchronous replica. No fault may cost it a hold.
 
+use std::net::SocketAddr;
+
 use mysql_async::Row;
 use tokio::time::sleep;
 
@@ -72,13 +74,13 @@ impl Deployment for MySql {
                 self.replication.heal();
             }
         }
-        wait_for_replication(&self.primary).await;
+        wait_for_replication(Admin::connect(&self.primary).await).await;
     }
 }
 
 impl MySql {
     async fn fail_over(&mut self, victim: usize) {
-        promote(&self.replica).await;
+        promote(Admin::connect(&self.replica).await).await;
         std::mem::swap(&mut self.primary, &mut self.replica);
         for worker in (0..WORKERS).filter(|&worker| worker != victim) {
             self.route_to_primary(worker);
@@ -99,7 +101,7 @@ impl MySql {
 }
 
 /// Translates MySQL's replication terms for MariaDB.
-fn dialect(mysql: &str) -> String {
+pub fn dialect(mysql: &str) -> String {
     let mariadb = mysql
         .replace("replication source", "master")
         .replace("source", "master")
@@ -107,11 +109,10 @@ fn dialect(mysql: &str) -> String {
     for_server(mariadb, mysql.to_owned())
 }
 
-/// Starts a server that commits without a replica, until it gets one or restarts.
-async fn start_server() -> Service {
-    let mut server = Service::mysql();
+/// Returns the manual's settings, for a configuration file.
+pub fn semisynchronous_options() -> String {
     let plugins = for_server("", "plugin_load = semisync_source.so;semisync_replica.so");
-    let options = dialect(&format!(
+    dialect(&format!(
         "{plugins}
         log_bin = binlog
         log_replica_updates
@@ -120,33 +121,46 @@ async fn start_server() -> Service {
         rpl_semi_sync_source_enabled = ON
         rpl_semi_sync_source_wait_point = AFTER_SYNC
         rpl_semi_sync_source_timeout = 4294967295"
-    ));
-    Admin::connect(&server).await.write_configuration(&options).await;
+    ))
+}
+
+/// Starts a server that commits without a replica, until it gets one or restarts.
+async fn start_server() -> Service {
+    let mut server = Service::mysql();
+    Admin::connect(&server)
+        .await
+        .write_configuration(&semisynchronous_options())
+        .await;
     server.restart();
     execute(&server, "set global rpl_semi_sync_source_enabled = OFF").await;
     server
 }
 
+/// Returns the statements that turn a new server into a replica.
+pub fn replicate_from(primary: SocketAddr) -> String {
+    dialect(&format!(
+        "set global read_only = ON, global rpl_semi_sync_replica_enabled = ON;
+        change replication source to source_host = '{}', source_port = {},
+            source_user = 'root', source_connect_retry = 1, source_ssl = 0 {};
+        start replica",
+        primary.ip(),
+        primary.port(),
+        for_server(", master_use_gtid = no", ", source_retry_count = 1000"),
+    ))
+}
+
 /// The new replica replays the primary's whole binary log.
 async fn attach_replica(primary: &Service, replication: &Proxy) -> Service {
     let replica = start_server().await;
-    let sql = format!(
-        "set global read_only = ON, global rpl_semi_sync_replica_enabled = ON;
-        change replication source to source_host = '127.0.0.1', source_port = {},
-            source_user = 'root', source_connect_retry = 1, source_ssl = 0 {};
-        start replica",
-        replication.port(),
-        for_server(", master_use_gtid = no", ", source_retry_count = 1000"),
-    );
-    execute(&replica, &sql).await;
+    let sql = replicate_from(SocketAddr::from(([127, 0, 0, 1], replication.port())));
+    Admin::connect(&replica).await.execute(&sql).await;
     execute(primary, "set global rpl_semi_sync_source_enabled = ON").await;
-    wait_for_replication(primary).await;
+    wait_for_replication(Admin::connect(primary).await).await;
     replica
 }
 
-/// Waits until the replica acknowledges a write.
-async fn wait_for_replication(primary: &Service) {
-    let mut admin = Admin::connect(primary).await;
+/// Waits until the replica of this primary acknowledges a write.
+pub async fn wait_for_replication(mut admin: Admin) {
     let counter = dialect("rpl_semi_sync_source_yes_tx");
     with_timeout("semisynchronous replication", async {
         let acknowledged = admin.status(&counter).await;
@@ -158,8 +172,7 @@ async fn wait_for_replication(primary: &Service) {
 }
 
 /// An acknowledged write may only be in the relay log, so the replica must apply that first.
-async fn promote(replica: &Service) {
-    let mut admin = Admin::connect(replica).await;
+pub async fn promote(mut admin: Admin) {
     let column = for_server("Slave_SQL_Running_State", "Replica_SQL_Running_State");
     with_timeout("the relay log to be applied", async {
         loop {

@@ -15,6 +15,7 @@ impl Deployment for Redisson {
     const WORKLOAD: Workload = Workload {
         has_semaphores: false,
         has_caches: false,
+        has_slots: false,
         mixes_kinds: false,
     };
 

@@ -30,6 +30,7 @@ impl Deployment for Redlock {
 
     const WORKLOAD: Workload = Workload {
         has_semaphores: false,
+        has_slots: false,
         ..Workload::FULL
     };
 
