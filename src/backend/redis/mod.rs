@@ -9,7 +9,7 @@
 //! | Modules | Job |
 //! |---|---|
 //! | `batch` | Combines concurrent lock requests into one script call |
-//! | `inspect`, `ping` | List locks; check connectivity |
+//! | `inspect`, `ping`, `exposure` | List locks; check connectivity; say what a partition can do |
 //! | `inbox` | Turns messages into protocol events |
 //! | `contended` | Chooses the locks whose messages stay within their shard |
 //! | `router`, `cluster`, `sharded` | Choose the server for a key; subscribe to shard channels |
@@ -34,6 +34,7 @@ mod driver;
 mod endpoint;
 pub mod error;
 mod exit;
+mod exposure;
 mod handshake;
 mod inbox;
 mod inspect;
@@ -355,7 +356,8 @@ impl Backend for RedisBackend {
     #[allow(dead_code, reason = "used only by the CLI")]
     async fn diagnose(&self) -> Result<Vec<Check>> {
         let check = super::redisson::check_for_locks(&self.router, self.keys.namespace()).await;
-        Ok(vec![check])
+        let exposure = exposure::check(&self.config, &self.router.server_info().await);
+        Ok(exposure.into_iter().chain([check]).collect())
     }
 
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {

@@ -28,8 +28,8 @@ use self::member::Member;
 use self::voting::Members;
 use crate::clock::Clock;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Closer, Feature, LockInfo, Operation, Reply, Request,
-    Result, Selection, ServerInfo,
+    Backend, BackendHandle, Capabilities, Check, Closer, Feature, LockInfo, Operation, Reply,
+    Request, Result, Selection, ServerInfo,
 };
 
 /// Counting semaphores would be unsafe: three servers with two permits each have enough votes to
@@ -130,5 +130,11 @@ impl Backend for Quorum {
         let members = self.members.all().iter();
         let reports = try_join_all(members.map(|member| member.backend.server_info())).await?;
         Ok(reports.concat())
+    }
+
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        let text =
+            "partitions: cannot cause two holders (row \"Redlock\" in docs/backends/redis.md)";
+        Ok(vec![Check::Passed(text.to_owned())])
     }
 }

@@ -111,8 +111,8 @@ impl ServerInfo<'_> {
         match self.nonzero("connected_slaves") {
             None => Finding::pass("replicas: none"),
             Some(count @ 2..) if !requires_replicas => Finding::fail(format!(
-                "replicas: {count}, and a partitioned primary would keep granting locks after a \
-                 failover (set min-replicas-to-write to 1)"
+                "replicas: {count}, and after a failover a partitioned primary would keep granting \
+                 locks to clients without the URL option `replicas` (set min-replicas-to-write to 1)"
             )),
             Some(count) => Finding::warn(format!(
                 "replicas: {count}; a failover can lose the most recent locks \
