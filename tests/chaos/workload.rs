@@ -31,7 +31,7 @@ pub const DIRECTED_TASK: usize = TASKS;
 /// Keeps acquiring a lock that no other task uses, to show when the worker can get locks at all.
 pub const PROBE_TASK: usize = TASKS + 1;
 
-/// A key that is written only on the supervisor's command, so that a stale value stays.
+/// A key that is used only on the supervisor's command, so that a stale value stays.
 const QUIET_KEY: &str = "quiet";
 
 pub const QUIET_LOCK: &str = "cache:quiet";
@@ -77,7 +77,7 @@ pub struct WorkerConfig {
 }
 
 /// Runs until the supervisor sends `end`. `hold` starts the directed task, and `release` stops it.
-/// `write` writes the quiet key once, and `memory` reports the size of the process.
+/// `read` and `write` access the quiet key once, and `memory` reports the size of the process.
 pub async fn run_worker(config: WorkerConfig) {
     // The directed task has its own connection, so other tasks' stalled requests cannot delay it.
     let (client, directed_client) = tokio::join!(connect(&config.url), connect(&config.url));
@@ -85,7 +85,10 @@ pub async fn run_worker(config: WorkerConfig) {
     let task = |index| Task::new(&config, index, &client);
     let writers = (0..TASKS).map(|index| tokio::spawn(task(index).run_random()));
     // A task of its own, so that it keeps reading while the others wait for locks.
-    let reader = config.workload.has_caches.then(|| tokio::spawn(task(0).read_cache(cache)));
+    let reader = config
+        .workload
+        .has_caches
+        .then(|| tokio::spawn(task(0).read_cache(cache.clone())));
     let is_partitioned = config.pace == Pace::Partitions;
     let probe = is_partitioned.then(|| tokio::spawn(task(PROBE_TASK).probe()));
     let has_job = is_partitioned && config.workload.has_slots;
@@ -100,6 +103,7 @@ pub async fn run_worker(config: WorkerConfig) {
                 Some("hold") => should_hold = true,
                 Some("release") => should_hold = false,
                 Some("write") => drop(tokio::spawn(task(PROBE_TASK + 1).write_quiet_key())),
+                Some("read") => drop(tokio::spawn(task(0).read_quiet_key(cache.clone()))),
                 Some("memory") => report_memory(),
                 _ => break,
             },
@@ -225,29 +229,9 @@ impl Task {
 
     async fn read_cache(mut self, cache: Cache<Timestamp>) {
         loop {
-            let is_quiet = self.pace == Pace::Partitions && self.rng.bool();
-            let key = if is_quiet {
-                QUIET_KEY
-            } else {
-                self.random_cache_key()
-            };
-            let started_at = now();
-            let load = || async { Ok::<_, LockError>(now()) };
-            // The limit keeps one key from holding up the hits on the others.
-            let limit = match self.pace {
-                Pace::Handoffs => 100 * MILLI,
-                Pace::Partitions => LEASE,
-            };
-            match timeout(limit, cache.get_with(key, load)).await {
-                Ok(Ok(loaded_at)) => self.resource.report(CachedRead {
-                    actor: self.actor,
-                    name: format!("{CACHE}:{key}"),
-                    started_at,
-                    loaded_at: *loaded_at,
-                }),
-                Err(_) | Ok(Err(LoadError::Lock(LockError::Unavailable(_) | LockError::Lost))) => {}
-                Ok(Err(LoadError::Lock(LockError::Closed))) => return,
-                Ok(Err(error)) => panic!("{error}"),
+            let key = self.random_cache_key();
+            if self.read(&cache, key).await == Err(LockError::Closed) {
+                return;
             }
             let pause = match self.pace {
                 Pace::Handoffs => self.random_duration(&[20]),
@@ -255,6 +239,33 @@ impl Task {
             };
             sleep(pause).await;
         }
+    }
+
+    async fn read_quiet_key(mut self, cache: Cache<Timestamp>) {
+        // The supervisor asks again if it needs a value.
+        let _ = self.read(&cache, QUIET_KEY).await;
+    }
+
+    /// Looks a key up, and reports its value unless a fault prevents that. Fails only with `Closed`.
+    async fn read(&mut self, cache: &Cache<Timestamp>, key: &str) -> Result<(), LockError> {
+        // The limit keeps one key from holding up the hits on the others.
+        let limit = match self.pace {
+            Pace::Handoffs => 100 * MILLI,
+            Pace::Partitions => LEASE,
+        };
+        let (started_at, load) = (now(), || async { Ok::<_, LockError>(now()) });
+        match timeout(limit, cache.get_with(key, load)).await {
+            Ok(Ok(loaded_at)) => self.resource.report(CachedRead {
+                actor: self.actor,
+                name: format!("{CACHE}:{key}"),
+                started_at,
+                loaded_at: *loaded_at,
+            }),
+            Err(_) | Ok(Err(LoadError::Lock(LockError::Unavailable(_) | LockError::Lost))) => {}
+            Ok(Err(LoadError::Lock(LockError::Closed))) => return Err(LockError::Closed),
+            Ok(Err(error)) => panic!("{error}"),
+        }
+        Ok(())
     }
 
     async fn probe(mut self) {

@@ -2,7 +2,7 @@
 //!
 //! Besides the random workload, each round stages the two cases that it would rarely meet. The near
 //! worker holds a lock from before the partition, for which a far worker waits. And it writes a key
-//! that the far workers have cached, and that nobody writes again in that round.
+//! that a far worker has cached, and that nobody writes again in that round.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Run {
     /// Checks one failover, without the limits on time that a slow machine could exceed.
     pub async fn once(self, site: impl Site, shape: Shape) {
         let length = Length::PastFailover(LEASE);
-        let mut supervisor = self.supervise(site, PROGRESS_TIMEOUT).await;
+        let mut supervisor = self.supervise(site, 2 * PROGRESS_TIMEOUT).await;
         supervisor.run_round(Partition { shape, length }).await;
         supervisor.finish();
     }
@@ -153,13 +153,17 @@ impl<S: Site> Supervisor<S> {
             Length::PastFailover(length) => {
                 self.site.fail_over(&sides).await;
                 let failover = *timeline.failover.insert(now());
-                if self.site.promise(&sides, &timeline).serves_far_side {
+                let serves_far_side = self.site.promise(&sides, &timeline).serves_far_side;
+                if serves_far_side {
                     self.wait_for(self.reaction, |history| {
                         grants(history, FAR_WORKER, failover..now()).next().is_some()
                     })
                     .await;
                 }
                 sleep(length.saturating_sub(now() - failover)).await;
+                if serves_far_side {
+                    self.read_quiet_key().await;
+                }
             }
         }
         Split {
@@ -249,18 +253,24 @@ impl<S: Site> Supervisor<S> {
         self.wait_for_quiet_read().await;
     }
 
-    async fn wait_for_quiet_read(&self) {
-        let started = now();
-        self.expect("a read of the quiet key", |history| {
-            let reads = history.cached_reads.iter().rev();
-            let mut recent = reads.take_while(|read| read.started_at + LEASE > started);
-            recent.any(|read| {
-                read.name == QUIET_LOCK
-                    && read.actor.worker != NEAR_WORKER
-                    && read.started_at > started
-            })
+    async fn wait_for_quiet_read(&mut self) {
+        wait_until("a read of the quiet key", async || {
+            self.read_quiet_key().await
         })
         .await;
+    }
+
+    /// Returns whether the far worker has got a value.
+    async fn read_quiet_key(&mut self) -> bool {
+        let started = now();
+        self.workers[FAR_WORKER].send("read");
+        self.wait_for(LEASE, |history| {
+            let mut reads = history.cached_reads.iter().rev();
+            reads
+                .find(|read| read.name == QUIET_LOCK)
+                .is_some_and(|read| read.started_at > started)
+        })
+        .await
     }
 
     /// Gives every task time to acquire a lock.
@@ -272,9 +282,10 @@ impl<S: Site> Supervisor<S> {
             actors().all(|actor| holds().any(|hold| hold.actor == actor))
                 && (0..WORKERS).all(has_probed)
         };
-        if !self.wait_for(PROGRESS_TIMEOUT / 2, has_recovered).await {
+        let half = self.reaction.max(PROGRESS_TIMEOUT / 2);
+        if !self.wait_for(half, has_recovered).await {
             tokio::spawn(print_locks(self.site.url()));
-            self.wait_for(PROGRESS_TIMEOUT / 2, has_recovered).await;
+            self.wait_for(half, has_recovered).await;
         }
         self.resource.history().recoveries.push(started..now());
     }

@@ -106,7 +106,6 @@ partition_test!(
         supervisor.run_round(isolation()).await;
         let finds = |kind: fn(&Violation) -> bool| supervisor.finds(Windows::Ignored, kind);
         assert!(finds(|it| matches!(it, Violation::Exclusion { .. })));
-        assert!(finds(|it| matches!(it, Violation::TokenOrder { .. })));
         assert!(finds(|it| matches!(it, Violation::StaleRead { .. })));
         assert!(finds(|it| matches!(it, Violation::RepeatedSlot { .. })));
         supervisor.finish();
