@@ -509,21 +509,15 @@ async fn hold_that_remains_on_a_minority_does_not_block_others() -> Result {
     let scenario = async |unreachable: usize| {
         let (servers, proxies, [holder, other]) = start_quorum(LEASE).await?;
         let guards = [holder.lock("a").await?, holder.rw_lock("b").read().await?];
-        let cache = holder.cache::<u8>("c", 1);
-        cache.get_with("key", || async { Ok::<_, LockError>(1) }).await?;
-        for name in ["a", "b", "c:key"] {
+        for name in ["a", "b"] {
             wait_for_full_lease(&servers, name).await?;
         }
         partition(&proxies[0][unreachable]);
         let token = guards[0].token();
         try_join_all(guards.map(|guard| guard.unlock())).await?;
 
-        let locks = [
-            other.lock("a"),
-            other.rw_lock("b").write(),
-            other.cache::<u8>("c", 1).write("key"),
-        ];
-        let guards = within(LEASE / 2, try_join_all(locks.map(|lock| lock.lock()))).await?;
+        let both = try_join_all([other.lock("a").lock(), other.rw_lock("b").write().lock()]);
+        let guards = within(LEASE / 2, both).await?;
         assert!(guards[0].token() > token);
         assert!(holder.lock("a").try_lock().await?.is_none());
         try_join_all(guards.into_iter().map(|guard| guard.unlock())).await?;

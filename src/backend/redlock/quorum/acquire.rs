@@ -41,24 +41,24 @@ pub async fn acquire(members: &Members, operation: Operation, request: &Request)
     let vote_timeout = request.lease / 5;
     let mut votes = Vec::new();
     let mut errors = Vec::new();
-    let mut rejection = None;
     let candidates = members.candidates();
     for (index, member) in candidates.iter().enumerate() {
-        match timeout(vote_timeout, member.backend.call(operation, &request)).await {
+        let reply = timeout(vote_timeout, member.backend.call(operation, &request)).await;
+        let is_blocked_by_leftovers = operation != Operation::Reenter
+            && matches!(reply, Ok(Ok(Reply::Queued { .. } | Reply::Busy)))
+            && timeout(vote_timeout, leftovers::block(members, member, &request)).await == Ok(true);
+        match reply {
+            _ if is_blocked_by_leftovers => {}
             Ok(Ok(Reply::Granted(vote))) => {
                 member.leftovers.on_granted(&request.lock);
                 votes.push(vote);
             }
-            Ok(Ok(reply)) => {
-                rejection = Some(reply);
-                let is_dispensable = votes.len() + candidates.len() - index > members.majority();
-                let may_pass = leftovers::may_pass(members, member, &request, reply);
-                if operation == Operation::Reenter
-                    || !is_dispensable
-                    || timeout(vote_timeout, may_pass).await != Ok(true)
-                {
-                    break;
+            Ok(Ok(queued @ Reply::Queued { .. })) => return Ok(queued),
+            Ok(Ok(rejection)) => {
+                for member in members.all() {
+                    member.send_detached(Operation::Release, &request);
                 }
+                return Ok(rejection);
             }
             Ok(Err(error)) => errors.push(error),
             Err(_) => errors.push(BackendError::transient("request timed out")),
@@ -70,13 +70,7 @@ pub async fn acquire(members: &Members, operation: Operation, request: &Request)
         // If the next member issues the same token, agreeing needs no extra round trip.
         request.token_hint = highest_token(&votes).map(TokenHint::Match);
     }
-    let rejection = rejection.ok_or_else(|| members.no_quorum(errors))?;
-    if !matches!(rejection, Reply::Queued { .. }) {
-        for member in members.all() {
-            member.send_detached(Operation::Release, &request);
-        }
-    }
-    Ok(rejection)
+    Err(members.no_quorum(errors))
 }
 
 /// Extends a hold to the remaining members, without waiting for them. If one member of a bare
