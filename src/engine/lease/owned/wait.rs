@@ -49,7 +49,7 @@ enum Step {
         position: u64,
     },
     /// Wait outside the queue.
-    StepAside,
+    Aside,
     /// Repeat a request that has failed, after a pause.
     Retry,
     /// `None` if the lock was still held by others at the deadline.
@@ -94,7 +94,7 @@ impl OwnedTicket {
                     counted.get_or_insert_with(|| wait.waiters.count_queued(names));
                     Box::pin(self.wait_in_queue(wait, position, woken.as_mut())).await
                 }
-                Step::StepAside => {
+                Step::Aside => {
                     Box::pin(self.wait_aside(wait.deadline)).await;
                     requests.sent_at = Instant::now();
                     Step::Request
@@ -111,7 +111,7 @@ impl OwnedTicket {
     /// Continues where the task that last had this ticket left off.
     fn first_step(&self, wait: &Wait<'_>, requests: &Requests) -> Step {
         if self.aside_before(wait.deadline).is_some_and(Aside::get) {
-            Step::StepAside
+            Step::Aside
         } else if requests.may_queue && self.can_resume_waiting(wait.deadline) {
             Step::Wait { position: 0 }
         } else {
@@ -134,7 +134,7 @@ impl OwnedTicket {
             biased;
             () = self.ticket.woken() => Step::Request,
             () = sleep_until(wait.deadline) => return Step::Return { token: None },
-            Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::StepAside,
+            Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::Aside,
             () = self.recheck_due(wait, position) => Step::Request,
             () = woken => Step::Request,
         };
