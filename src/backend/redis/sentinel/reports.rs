@@ -6,6 +6,7 @@
 //! | When | The client |
 //! |---|---|
 //! | A Sentinel replaces the client's primary with another server | Moves there. The others may not know yet |
+//! | It does so after a failure, while a majority confirms the primary | Stays. That Sentinel may have restarted with an old configuration |
 //! | A new report gives another server a majority | Moves there |
 //! | It has to connect for another reason | Uses the majority's server. Without a majority, it tries each reported server in turn, except the one that it last saw deposed |
 
@@ -39,6 +40,9 @@ impl Reports {
     }
 
     pub fn record(&mut self, sentinel: usize, reply: Result<Address>) {
+        if reply.as_ref().is_ok_and(|address| self.is_outvoted(sentinel, address)) {
+            return;
+        }
         let report = &mut self.sentinels[sentinel];
         report.failure = reply.clone().err();
         let Ok(address) = reply else {
@@ -53,6 +57,12 @@ impl Reports {
             self.deposed = self.primary.replace(address);
             self.must_move = true;
         }
+    }
+
+    /// Such a Sentinel still counts as failing, so each of its later reports is judged again.
+    fn is_outvoted(&self, sentinel: usize, address: &Address) -> bool {
+        let confirmed = self.majority().filter(|it| Some(*it) == self.primary.as_ref());
+        self.sentinels[sentinel].failure.is_some() && confirmed.is_some_and(|it| it != address)
     }
 
     pub fn must_move(&self) -> bool {
@@ -138,6 +148,17 @@ mod tests {
         record(&mut reports, ["-", ".", "."]);
         record(&mut reports, ["a", "b", "a"]);
         assert!(!reports.must_move());
+    }
+
+    #[test]
+    fn restarted_sentinel_does_not_overrule_a_live_majority() {
+        let mut reports = connected_to_a(["a", "a", "a"]);
+        record(&mut reports, ["-", ".", "."]);
+        record(&mut reports, ["b", "a", "a"]);
+        assert!(!reports.must_move());
+        record(&mut reports, [".", "-", "-"]);
+        record(&mut reports, ["b", ".", "."]);
+        assert!(reports.must_move());
     }
 
     #[test]
