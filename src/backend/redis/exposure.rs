@@ -15,11 +15,11 @@ enum Row {
 }
 
 impl Row {
-    /// `required` is the URL option `replicas`, and `info` is a primary's reply to `INFO`.
-    fn of(info: &str, required: u8, is_cluster: bool) -> Self {
+    /// `required` is the URL option `replicas`, and `info` is a primary's reply to `INFO`. Returns
+    /// `None` if that does not count the replicas.
+    fn of(info: &str, required: u8, is_cluster: bool) -> Option<Self> {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
-        let replicas = field("connected_slaves:").and_then(|count| count.parse::<u32>().ok());
-        match replicas.unwrap_or(0) {
+        Some(match field("connected_slaves:")?.parse::<u32>().ok()? {
             0 if required == 0 => Self::NoReplicas,
             count if count <= required.into() => Self::EveryReplica,
             _ if required > 0 => Self::SomeReplicas,
@@ -27,7 +27,7 @@ impl Row {
             // Redis reports this field only if min-replicas-to-write is set.
             _ if field("min_slaves_good_slaves:").is_some() => Self::MinReplicas,
             _ => Self::Unprotected,
-        }
+        })
     }
 
     fn name(self) -> &'static str {
@@ -45,7 +45,10 @@ impl Row {
         let row = format!("row \"{}\" in docs/backends/redis.md", self.name());
         let duration = match self {
             Self::NoReplicas | Self::EveryReplica => {
-                return Check::Passed(format!("partitions: cannot cause two holders ({row})"));
+                return Check::Passed(format!(
+                    "partitions: cannot cause two holders, provided that every replica is \
+                     connected now ({row})"
+                ));
             }
             Self::SomeReplicas => "if a replica is cut off together with the primary",
             Self::Cluster => "for about cluster-node-timeout plus a lease",
@@ -64,7 +67,7 @@ pub fn check(config: &ServerConfig, primaries: &[ServerInfo]) -> Option<Check> {
     let is_cluster = matches!(config.discovery, Discovery::Cluster { .. });
     let reports = primaries.iter().filter_map(|primary| primary.report.as_ref().ok());
     reports
-        .map(|info| Row::of(info, config.replicas, is_cluster))
+        .filter_map(|info| Row::of(info, config.replicas, is_cluster))
         .max()
         .map(Row::check)
 }
@@ -86,8 +89,12 @@ mod tests {
             (Row::of(guarded, 0, false), Row::MinReplicas),
             (Row::of(two, 0, false), Row::Unprotected),
         ] {
-            assert_eq!(row, expected);
-            assert!(manual.contains(&format!("\n| {} |", row.name())), "{row:?}");
+            assert_eq!(row, Some(expected));
+            assert!(
+                manual.contains(&format!("\n| {} |", expected.name())),
+                "{row:?}"
+            );
         }
+        assert_eq!(Row::of("role:master\r\n", 0, false), None);
     }
 }
