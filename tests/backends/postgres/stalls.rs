@@ -10,6 +10,7 @@ use super::database::{Database, session};
 use crate::Result;
 use crate::support::proxy::Proxy;
 use crate::support::service::Service;
+use crate::support::time::{TEST_TIMEOUT, within};
 
 /// Gives the shortest response timeout, 1 s.
 const LEASE: Duration = Duration::from_secs(3);
@@ -85,6 +86,41 @@ async fn slow_reply_does_not_cause_a_reconnect() -> Result {
     database.execute("COMMIT").await?;
     guard.await??.unlock().await?;
     assert_eq!(proxy.connections(), 1);
+    Ok(())
+}
+
+/// Probes commit nothing, so they stay prompt between the slow renewals of the volume lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn slow_commits_revalidate_a_cached_value_only_once() -> Result {
+    let database = Database::start().await?;
+    let client = Client::connect(database.server.url()).lease(Duration::from_secs(600)).await?;
+    let cache = client.cache("c", 1).lease(Duration::from_secs(15));
+    let look_up = || cache.get("a", async { anyhow::Ok(1) });
+    look_up().await?;
+    let slow_down = "
+        CREATE TABLE public.renewal (lock text);
+        CREATE FUNCTION public.renewed() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO public.renewal VALUES (NEW.lock);
+            PERFORM pg_sleep(1.6);
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER renewed BEFORE UPDATE OF ends ON lockwright.ticket
+            FOR EACH ROW EXECUTE FUNCTION public.renewed()";
+    database.execute(slow_down).await?;
+    let renewals = async |pattern: &str| {
+        let count = format!("SELECT count(*) FROM public.renewal WHERE lock LIKE '{pattern}'");
+        database.value::<i64>(&count).await
+    };
+    within(3 * TEST_TIMEOUT, async {
+        while renewals("%:volume:%").await? < 3 {
+            look_up().await?;
+            sleep(Duration::from_millis(50)).await;
+        }
+        anyhow::Ok(())
+    })
+    .await?;
+    assert_eq!(renewals("%c:a").await?, 1);
     Ok(())
 }
 

@@ -36,13 +36,24 @@ pub struct Dispatcher<'a> {
     session: &'a SessionHandle,
     queue: UnboundedReceiver<QueuedCall>,
     events: &'a EventSink,
-    /// Each yields the time at which its statement was sent.
-    in_flight: FuturesUnordered<BoxFuture<'a, Instant>>,
+    in_flight: FuturesUnordered<BoxFuture<'a, Sent>>,
     /// The time of the last reply, or of the request that ended an idle period.
     waiting_since: Instant,
-    /// Stays set until a reply is prompt. If every slow reply were reported, a cached value could
-    /// never be revalidated on a slow server.
+    /// Stays set until a request gets a prompt reply. If every slow reply were reported, a cached
+    /// value could never be revalidated on a slow server.
     is_suspect: bool,
+}
+
+struct Sent {
+    at: Instant,
+    statement: Statement,
+}
+
+#[derive(PartialEq)]
+enum Statement {
+    Requests,
+    /// It commits nothing, so it is prompt even while the disk is slow.
+    Probe,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -78,9 +89,9 @@ impl<'a> Dispatcher<'a> {
             };
             tokio::select! {
                 biased;
-                Some(sent_at) = self.in_flight.next() => {
-                    policy.observe_round_trip(sent_at.elapsed());
-                    self.is_suspect &= sent_at.elapsed() >= SUSPECT_AFTER;
+                Some(Sent { at, statement }) = self.in_flight.next() => {
+                    policy.observe_round_trip(at.elapsed());
+                    self.is_suspect &= statement == Statement::Probe || at.elapsed() >= SUSPECT_AFTER;
                     self.waiting_since = Instant::now();
                 }
                 () = executor.became_read_only.notified() => {
@@ -88,11 +99,11 @@ impl<'a> Dispatcher<'a> {
                 }
                 _ = self.queue.recv_many(&mut jobs, usize::MAX), if pending < PIPELINE_DEPTH => {
                     for batch in Batch::group(jobs.drain(..), schema) {
-                        self.send(batch.execute(executor, schema));
+                        self.send(Statement::Requests, batch.execute(executor, schema));
                     }
                 }
                 () = self.session.probe_requested.notified(), if pending == 0 => {
-                    self.send(executor.script("").map(drop));
+                    self.send(Statement::Probe, executor.script("").map(drop));
                 }
                 () = sleep_until(self.waiting_since + limit), if pending > 0 => {
                     if limit == response_timeout {
@@ -105,15 +116,15 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    fn send(&mut self, statement: impl Future<Output = ()> + Send + 'a) {
-        let sent_at = Instant::now();
-        let mut statement = statement.map(move |()| sent_at).boxed();
+    fn send(&mut self, statement: Statement, reply: impl Future<Output = ()> + Send + 'a) {
+        let at = Instant::now();
+        let mut reply = reply.map(move |()| Sent { at, statement }).boxed();
         if self.in_flight.is_empty() {
-            self.waiting_since = sent_at;
+            self.waiting_since = at;
         }
         // The first poll sends the statement, and `FuturesUnordered` promises no polling order.
-        if (&mut statement).now_or_never().is_none() {
-            self.in_flight.push(statement);
+        if (&mut reply).now_or_never().is_none() {
+            self.in_flight.push(reply);
         }
     }
 }
