@@ -86,6 +86,16 @@ async fn busy_lock_names_the_cache_that_holds_it() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn busy_lock_names_a_long_lease() -> Result {
+    let fixture = Fixture::new().await?;
+    let _guard = fixture.client.lock("a").lease(std::time::Duration::from_secs(30_000)).await?;
+    let outcome = fixture.run("run -n a true").await?;
+    outcome.assert_error(124, "is held by web-3, whose lease has 8h");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn waiter_says_that_the_killed_holder_has_expired() -> Result {
     let fixture = Fixture::new().await?;
     let holder = format!("run --url {}?name=web-1&lease=3s a", fixture.server.url());

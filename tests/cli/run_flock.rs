@@ -104,8 +104,8 @@ async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
         "a.lock env",
     ] {
         let outcome = run(&format!("-n {names} -- echo locally")).await?;
-        let (file, wrapper) = names.split_once(' ').expect("two names");
-        outcome.assert_error(125, &format!("`{file} -- {wrapper} -- ...`"));
+        let words = Vec::from_iter(names.split(' '));
+        outcome.assert_error(125, &format!("`{} -- {} ...`", words[0], words[1]));
         outcome.assert_error(125, "To lock every name");
         assert_eq!(outcome.stdout, "");
     }

@@ -17,6 +17,9 @@ use crate::exit::{self, CliError, Result};
 use crate::output::{self, CLEAR_LINE, WRAP_OFF, WRAP_ON};
 use crate::{duration, holders};
 
+/// A longer lease may be a mistake, and keeps the lock busy long after a crash.
+const LONG_LEASE: Duration = Duration::from_secs(60 * 60);
+
 /// Limits how long naming the holder in an error message may delay the exit.
 const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -181,7 +184,13 @@ impl LockArgs {
             if !lock.holders.is_empty() {
                 let clients: BTreeSet<_> = lock.holders.iter().map(holder_name).collect();
                 let clients = Vec::from_iter(clients).join(", ");
-                return Some(format!("lock {name:?} is held by {clients}"));
+                let left = lock.holders.iter().filter_map(|holder| holder.left).max();
+                let hint = left.filter(|left| *left > LONG_LEASE).map(|left| {
+                    let left = duration::format(left);
+                    format!(", whose lease has {left} left (`lockwright release` ends it sooner)")
+                });
+                let hint = hint.unwrap_or_default();
+                return Some(format!("lock {name:?} is held by {clients}{hint}"));
             }
         }
         None

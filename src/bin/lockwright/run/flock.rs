@@ -28,9 +28,9 @@ pub fn reject_wrapper(names: &[String]) -> Result<()> {
         [file, wrapper, ..] if is_lock_file(file) && program::exists(wrapper) => {
             let message = format!(
                 "nothing was run: {wrapper:?} is a program, but every word before the first -- is a \
-                 lock's name. To run it under the lock, write `{file} -- {} -- ...`. To lock every \
-                 name, start with one that is not a path, or nest two runs",
-                names[1..].join(" ")
+                 lock's name. To run it under the lock, write `{file} -- {wrapper} ...`, and leave the \
+                 rest of the line as it is. To lock every name, start with one that is not a path, or \
+                 nest two runs"
             );
             Err(CliError::new(exit::ERROR, message))
         }
