@@ -213,8 +213,10 @@ impl Traffic {
         passes * (loads * self.load + self.slack)
     }
 
+    /// Each other writer can pass a write once more, while that is aside for a slow or distant cache.
     fn write_bound(&self) -> Duration {
-        self.writers * (self.wait_for_loads() + self.write) - self.write + self.write_delay
+        let others = 2 * self.writers.saturating_sub(1);
+        self.wait_for_loads() + others * (self.wait_for_loads() + self.write) + self.write_delay
     }
 
     /// A lookup waits for the writes ahead of it and for a load that may be of no use to it. Then it
