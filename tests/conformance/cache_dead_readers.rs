@@ -35,8 +35,8 @@ impl Frozen {
                 if let Some(lease) = lease {
                     cache = cache.lease(lease);
                 }
-                try_get(&cache, "a", 1).await?;
-                try_get(&cache, "b", 1).await?;
+                fill(&cache, "a").await?;
+                fill(&cache, "b").await?;
                 _single.get(ready(anyhow::Ok(1))).await?;
                 anyhow::Ok(Self {
                     cache,
@@ -53,6 +53,17 @@ impl Frozen {
     }
 }
 
+/// A load is not cached if a connection is established meanwhile, as just after a cluster's first.
+async fn fill(cache: &Cache<u32>, key: &str) -> Result {
+    with_timeout("the entry", async {
+        while cache.get_if_cached(key).is_none() {
+            try_get(cache, key, 1).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
 pub async fn lookups_go_on_while_a_write_waits_for_a_dead_reader(backend: &Backend) -> Result {
     // Long enough that no lease ends during the test. The other backends have the client's 30 s.
     let probe = backend.client().await;
@@ -66,7 +77,7 @@ pub async fn lookups_go_on_while_a_write_waits_for_a_dead_reader(backend: &Backe
         ("a", writes.write("a")),
         ("0", writes.write_all(["0", "b"])),
     ] {
-        try_get(&cache, key, 1).await?;
+        fill(&cache, key).await?;
         let write = tokio::spawn(lock.lock());
         // The entry is dropped when the writer queues, and cached again once it has stepped aside.
         with_timeout("a reload", async {
