@@ -7,9 +7,17 @@ use crate::support::cluster::Cluster;
 use crate::support::logs;
 use crate::support::time::{eventually, with_timeout};
 
+/// Not lazily, because the handshake in the background would report the outage too.
 async fn connect(cluster: &Cluster) -> Result<Client> {
     let url = cluster.url() + "?lease=60s&unavailable_after=3s";
-    Ok(crate::clients::connect_patiently(Client::connect(url)).await)
+    with_timeout("the connection", async {
+        loop {
+            if let Ok(client) = Client::connect(url.clone()).await {
+                return Ok(client);
+            }
+        }
+    })
+    .await
 }
 
 /// Asserts that locking `a` fails with `reason`, without a connection for each attempt.

@@ -105,10 +105,9 @@ async fn inspect_scans_a_large_keyspace_in_batches() -> anyhow::Result<()> {
 #[ignore = "needs Redis"]
 async fn operations_use_the_expected_number_of_requests() -> anyhow::Result<()> {
     let server = Server::start();
-    let (one, other) = (
-        Client::connect(server.url()).await?,
-        Client::connect(server.url()).await?,
-    );
+    // No renewal is due during the test.
+    let connect = || Client::connect(server.url()).lease(3600 * SECOND);
+    let (one, other) = (connect().await?, connect().await?);
     let mut before = server.script_calls();
     let mut calls = move |server: &Server| {
         let now = server.script_calls();
@@ -165,7 +164,7 @@ async fn operations_use_the_expected_number_of_requests() -> anyhow::Result<()> 
     for _ in 0..100 {
         assert_eq!(*cached.get(async { Ok::<_, LockError>(7) }).await?, 7);
     }
-    assert_eq!(calls(&server), 1, "a cached value");
+    assert_eq!(calls(&server), 2, "a cached value and its volume lease");
 
     let multi = one.lock_all(["d", "e", "f"]).await?;
     assert_eq!(calls(&server), 1, "three free names");
