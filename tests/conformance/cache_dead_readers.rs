@@ -8,7 +8,7 @@ use lockwright::{Cache, Cached, Client};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::cache_support::{load_of, try_get};
+use crate::cache_support::try_get;
 use crate::harness::Backend;
 use crate::support::time::with_timeout;
 use crate::{MILLI, Result, SECOND};
@@ -53,7 +53,7 @@ impl Frozen {
     }
 }
 
-/// A load is not cached if a connection is established meanwhile, as just after a cluster's first.
+/// A load may not be cached if a connection is established at that moment, as with a new cluster client.
 async fn fill(cache: &Cache<u32>, key: &str) -> Result {
     with_timeout("the entry", async {
         while cache.get_if_cached(key).is_none() {
@@ -126,7 +126,7 @@ pub async fn crashed_reader_blocks_writers_for_one_lease(backend: &Backend) -> R
         let cache = runtime.block_on(async {
             let cache = Client::connect(url).await?.cache("c", 8).lease(3 * SECOND);
             for key in ["a", "b", "c", "d", "*"] {
-                cache.get(key, load_of(1)).await?;
+                fill(&cache, key).await?;
             }
             anyhow::Ok(cache)
         });

@@ -249,6 +249,11 @@ impl Refresh {
             (Refreshed::Acquired(_), Some(is_unbroken)) => is_unbroken.await,
             _ => false,
         };
+        // A connection that was established meanwhile, as to another node of a cluster, would
+        // otherwise keep the waiting loads out of the cache.
+        if let Refreshed::Acquired(hold) = &result {
+            let _ = hold.revalidate().await;
+        }
         let Some(owner) = self.owner.upgrade() else {
             return;
         };
