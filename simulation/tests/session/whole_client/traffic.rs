@@ -43,10 +43,17 @@ pub fn healthy() -> Program {
     let mut program = Program::new(Mode::Healthy, LEASE, Vec::new());
     let mut traffic = Traffic::new(&mut program, CLIENTS);
     if one_in(8) {
-        // Only a write that comes during the stall may fail a load.
+        // Only a write that comes during a stall or a disconnect may fail a load.
         let stall = duration(&[9000]);
         (traffic.writers, traffic.lookup_delay) = (0, stall + 2 * SECOND);
-        let stall = vec![sleep(up_to(2 * traffic.load)), fault(Fault::Stall(stall))];
+        let stall = match one_in(4) {
+            true => vec![
+                traffic.lookup(),
+                fault(Fault::Disconnect(stall.min(SECOND))),
+                traffic.lookup(),
+            ],
+            false => vec![sleep(up_to(2 * traffic.load)), fault(Fault::Stall(stall))],
+        };
         program.tasks = [traffic.readers(), vec![traffic.task(stall)]].concat();
         return program;
     }
