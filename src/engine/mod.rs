@@ -49,7 +49,7 @@ pub use cache::generation::{Generation, Generations};
 pub use cache::read::{CachedRead, is_unbroken};
 pub use cache::signal::{Signal, Signals, answer_writers};
 pub use cache::timing as cache_timing;
-pub use cache::volume::{Covered, CoveredRead, Volumes};
+pub use cache::volume::{CacheLease, Covered, CoveredRead, Volumes};
 pub use lease::owned::OwnedTicket;
 pub use local::claim::Claim;
 #[cfg(feature = "cli")]

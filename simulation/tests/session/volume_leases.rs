@@ -48,6 +48,8 @@ struct Faulty {
     inner: Arc<dyn Backend>,
     bug: Option<Bug>,
     event_delay: Duration,
+    /// How long each call waits before it runs, as on a slow disk.
+    commit_time: Arc<Mutex<Duration>>,
 }
 
 #[async_trait]
@@ -65,6 +67,10 @@ impl Backend for Faulty {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        let commit_time = *self.commit_time.lock().unwrap();
+        if !commit_time.is_zero() {
+            sleep(commit_time).await;
+        }
         let is_volume = request.lock.starts_with(volume::PREFIX);
         let is_faked = match (self.bug, operation) {
             (Some(Bug::WriterIgnoresVolumeLease), Operation::TryAcquire) => {
@@ -233,6 +239,7 @@ async fn run(seed: u64, bug: Option<Bug>) {
             inner: handle.backend,
             bug,
             event_delay: Duration::ZERO,
+            commit_time: Arc::default(),
         });
         let config = SessionConfig {
             client_id: id.to_owned(),
@@ -345,6 +352,7 @@ async fn writer_stays_queued_until_a_polling_reader_can_have_heard_of_it() {
             inner: handle.backend,
             bug: None,
             event_delay: SECOND,
+            commit_time: Arc::default(),
         });
         let config = SessionConfig {
             client_id: id.to_owned(),
@@ -363,6 +371,52 @@ async fn writer_stays_queued_until_a_polling_reader_can_have_heard_of_it() {
         let lock = observer.inspect_one("c:a").await.unwrap().unwrap();
         assert_eq!(lock.waiters.len(), waiters);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_server_stalls_hits_once_and_lengthens_the_lease_only_while_it_is_slow() {
+    let node = Node::new(LOCK_SCRIPT);
+    node.heal();
+    let commit_time = Arc::new(Mutex::default());
+    let [reader, writer] = ["reader", "writer"].map(|id| {
+        let mut handle = transport::open(&node, id);
+        handle.backend = Arc::new(Faulty {
+            inner: handle.backend,
+            bug: None,
+            event_delay: Duration::ZERO,
+            commit_time: commit_time.clone(),
+        });
+        let config = SessionConfig {
+            client_id: id.to_owned(),
+            lease: 30 * SECOND,
+            unavailable_after: 20 * SECOND,
+        };
+        let table = LockTable::new(Session::start(handle, config), IdlePolicy::Release);
+        Cache::new(table, "c".to_owned(), 1)
+    });
+    reader.get_with("a", || async { Ok::<_, ()>(0) }).await.unwrap();
+    let stalls_within = async |period: Duration| {
+        let (end, mut stalls) = (Instant::now() + period, 0);
+        while Instant::now() < end {
+            let started = Instant::now();
+            let value = reader.get_with("a", || async { Ok::<_, ()>(1) }).await.unwrap();
+            assert_eq!(*value, 0, "the value was loaded again");
+            stalls += u32::from(!started.elapsed().is_zero());
+            sleep(50 * MILLI).await;
+        }
+        stalls
+    };
+
+    *commit_time.lock().unwrap() = 4 * SECOND;
+    assert_eq!(stalls_within(300 * SECOND).await, 1);
+    *commit_time.lock().unwrap() = Duration::ZERO;
+    assert_eq!(stalls_within(20 * SECOND).await, 0);
+
+    node.cut_off("reader");
+    let limit = cache_timing::LEASE + CHECK_ALLOWANCE;
+    let _guard = writer.write("a").timeout(limit).await.unwrap();
+    let lookup = reader.get_with("a", || async { Ok::<_, ()>(1) });
+    assert!(timeout(SECOND, lookup).await.is_err(), "stale read");
 }
 
 #[track_caller]

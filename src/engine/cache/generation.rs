@@ -11,7 +11,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
@@ -19,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::ended::EndedEntries;
 use super::read::CachedRead;
-use super::volume::{Covered, CoveredRead, Volumes};
+use super::volume::{CacheLease, Covered, CoveredRead, Volumes};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::renewal::renew;
@@ -54,7 +53,7 @@ pub struct Generations {
 
 struct Slot {
     lock: Arc<str>,
-    lease: Duration,
+    lease: CacheLease,
     /// One that has lapsed stays until it is replaced, so that its successor can continue its generation.
     hold: Option<CachedRead>,
     generation_id: u64,
@@ -121,7 +120,7 @@ impl Generations {
         self: &Arc<Self>,
         session: &Arc<Session>,
         key: &str,
-        lease: Duration,
+        lease: CacheLease,
     ) -> Option<Generation> {
         let (index, refresh) = {
             let mut slots = self.slots.lock_unpoisoned();
@@ -148,7 +147,7 @@ impl Generations {
         slots: &mut Vec<Slot>,
         session: &Session,
         key: &str,
-        lease: Duration,
+        lease: CacheLease,
     ) -> usize {
         let is_beside_key = |name: &str| session.backend.is_same_shard(name, key);
         if let Some(index) =
@@ -224,7 +223,7 @@ struct Refresh {
     volumes: Arc<Volumes>,
     ended: Arc<EndedEntries>,
     lock: Arc<str>,
-    lease: Duration,
+    lease: CacheLease,
     previous: Option<Arc<Ticket>>,
 }
 
@@ -305,7 +304,8 @@ impl Refresh {
                     is_for_cache: true,
                     ..TicketTags::default()
                 };
-                let ticket = session.register(lock.clone(), Kind::Read, 1, None, self.lease, &tags);
+                let ticket =
+                    session.register(lock.clone(), Kind::Read, 1, None, self.lease.usual, &tags);
                 ticket.set_role(role(None));
                 OwnedTicket::new(session.clone(), ticket).attempt().await
             }
@@ -332,7 +332,7 @@ impl Refresh {
         // No miss would ask again while the cache only has hits.
         self.session.tasks.spawn(async move {
             while !has_ended.load(SeqCst) {
-                sleep(lease).await;
+                sleep(lease.usual).await;
                 refresh()?.await;
             }
             Some(())

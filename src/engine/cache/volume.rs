@@ -8,6 +8,10 @@
 //! * A covered ticket never queues, so a crash cannot leave a waiter with a long lease behind.
 //! * When the volume lease ends, as in an outage, its holds *lapse*: they stay on the backend, but are
 //!   no longer trusted. One that still exists once a new hold is granted shows that nothing was written.
+//!
+//! A backend that takes seconds to answer cannot renew the short lease in time. So the replacement of
+//! a volume lease starts with the client's lease, and has that until the first prompt reply. A late
+//! reply cannot revive the old one instead: a writer's listing may have missed the uncommitted renewal.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -38,12 +42,20 @@ pub struct Volumes {
     volumes: Mutex<Vec<Volume>>,
 }
 
+/// For how long a cache's holds outlast a crash.
+#[derive(Clone, Copy, PartialEq)]
+pub struct CacheLease {
+    pub usual: Duration,
+    /// The length of a volume lease while the backend is slow.
+    pub longest: Duration,
+}
+
 pub struct CoveredRead<'a> {
     pub lock: &'a Arc<str>,
     /// What listings show as the cache's name. `lock` starts with it.
     pub cache: &'a str,
     pub owner: Option<&'a Owner>,
-    pub volume_lease: Duration,
+    pub volume_lease: CacheLease,
     /// The hold's own lease, for which it blocks an older client that knows nothing of volume leases.
     pub lease: Duration,
 }
@@ -61,7 +73,7 @@ pub enum Covered {
 struct Volume {
     number: u64,
     name: Arc<str>,
-    lease: Duration,
+    lease: CacheLease,
     hold: Shared<BoxFuture<'static, Result<Arc<OwnedTicket>, Failure>>>,
 }
 
@@ -103,7 +115,7 @@ impl Volumes {
         read: &CoveredRead<'_>,
     ) -> Option<(u64, Arc<Ticket>)> {
         let has_own_leases = session.capabilities().supports(Feature::PerLockLeases);
-        if !has_own_leases || read.volume_lease >= read.lease {
+        if !has_own_leases || read.volume_lease.usual >= read.lease {
             return None;
         }
         let Volume { number, hold, .. } = self.volume_for(session, read.lock, read.volume_lease)?;
@@ -115,10 +127,10 @@ impl Volumes {
         volume.ticket.is_held().then(|| (number, volume.ticket.clone()))
     }
 
-    fn volume_for(&self, session: &Arc<Session>, lock: &str, lease: Duration) -> Option<Volume> {
+    fn volume_for(&self, session: &Arc<Session>, lock: &str, lease: CacheLease) -> Option<Volume> {
         let is_beside_lock = |name: &str| session.backend.is_same_shard(name, lock);
         let mut volumes = self.volumes.lock_unpoisoned();
-        volumes.retain(|volume| !volume.is_over());
+        let has_ended = volumes.extract_if(.., |volume| volume.is_over()).count() > 0;
         let known = volumes.iter().find(|it| it.lease == lease && is_beside_lock(&it.name));
         if let Some(volume) = known {
             return Some(volume.clone());
@@ -129,7 +141,13 @@ impl Volumes {
             .find(|(_, name)| is_beside_lock(name))?;
         let name = Arc::<str>::from(name);
         // In a task, so that an impatient caller leaves the lease to the next one.
-        let task = session.tasks.spawn_with_output(acquire(session.clone(), name.clone(), lease));
+        let initial = if has_ended {
+            lease.longest
+        } else {
+            lease.usual
+        };
+        let hold = acquire(session.clone(), name.clone(), initial, lease.usual);
+        let task = session.tasks.spawn_with_output(hold);
         volumes.push(Volume {
             number,
             name,
@@ -165,6 +183,7 @@ async fn acquire(
     session: Arc<Session>,
     name: Arc<str>,
     lease: Duration,
+    usual_lease: Duration,
 ) -> Result<Arc<OwnedTicket>, Failure> {
     let ticket = session.register(
         name,
@@ -174,10 +193,18 @@ async fn acquire(
         lease,
         &TicketTags::default(),
     );
-    ticket.set_role(Role::Volume(SharedDeadline::new(ticket.now())));
+    session.renewals.keep_pace_with(usual_lease);
+    ticket.set_role(Role::Volume {
+        usual_lease,
+        deadline: SharedDeadline::new(ticket.now()),
+    });
     match OwnedTicket::new(session, ticket).attempt().await {
         Ok(Some(hold)) => {
             hold.ticket.move_to_background();
+            // Until this renewal, a crash would delay writers for the longer lease.
+            if hold.ticket.current_lease() < lease {
+                hold.renew(None).await.map_err(|_| Failure::after(Duration::ZERO))?;
+            }
             Ok(Arc::new(hold))
         }
         Err(BackendError::Permanent(_)) => Err(Failure::after(REFUSAL_TIME)),

@@ -104,7 +104,7 @@ impl Pass {
                 return pass.overdue.push(ticket.clone());
             }
             let is_short_volume =
-                ticket.is_volume() && ticket.request.lease / 3 <= 2 * WATCHDOG_INTERVAL;
+                ticket.is_volume() && ticket.current_lease() / 3 <= 2 * WATCHDOG_INTERVAL;
             if ticket.is_in_use() {
                 has_short_volume |= is_short_volume;
                 pass.must_probe |= !is_short_volume;

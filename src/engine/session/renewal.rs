@@ -45,7 +45,7 @@ impl Renewals {
     }
 
     /// Makes the watchdog run often enough for `lease`, from now on.
-    pub(super) fn keep_pace_with(&self, lease: Duration) {
+    pub fn keep_pace_with(&self, lease: Duration) {
         self.shortest_lease.send_if_modified(|shortest| {
             let is_shorter = lease < *shortest;
             *shortest = lease.min(*shortest);
@@ -78,12 +78,13 @@ pub async fn renew(session: Arc<Session>, tickets: Vec<Arc<Ticket>>) {
 pub(super) async fn renew_through(
     backend: &dyn Backend,
     session: &Arc<Session>,
-    mut tickets: Vec<Arc<Ticket>>,
+    tickets: Vec<Arc<Ticket>>,
 ) {
     let batch_size = session.capabilities().renewal_batch_size;
-    tickets.sort_by_key(|ticket| ticket.request.lease);
+    let mut tickets = Vec::from_iter(tickets.into_iter().map(|it| (it.current_lease(), it)));
+    tickets.sort_by_key(|(lease, _)| *lease);
     let batches: Vec<_> = tickets
-        .chunk_by(|left, right| left.request.lease == right.request.lease)
+        .chunk_by(|(left, _), (right, _)| left == right)
         .flat_map(|same_lease| same_lease.chunks(batch_size))
         .collect();
     stream::iter(batches)
@@ -93,11 +94,19 @@ pub(super) async fn renew_through(
         .await;
 }
 
-async fn renew_batch(backend: &dyn Backend, session: &Arc<Session>, tickets: &[Arc<Ticket>]) {
-    let requests: Vec<_> = tickets.iter().map(|ticket| ticket.request.clone()).collect();
-    let sent_at = tickets[0].now();
+async fn renew_batch(
+    backend: &dyn Backend,
+    session: &Arc<Session>,
+    tickets: &[(Duration, Arc<Ticket>)],
+) {
+    let request = |(lease, ticket): &(Duration, Arc<Ticket>)| Request {
+        lease: *lease,
+        ..ticket.request.clone()
+    };
+    let requests: Vec<_> = tickets.iter().map(request).collect();
+    let sent_at = tickets[0].1.now();
     let replies = backend.renew_batch(&requests).await;
-    for (ticket, reply) in tickets.iter().zip(replies) {
+    for ((_, ticket), reply) in tickets.iter().zip(replies) {
         ticket.end_renewal();
         match reply {
             Ok(reply) => apply_renewal(session, ticket, reply, sent_at),
@@ -146,6 +155,7 @@ pub(in crate::engine) async fn renew_unpinned(
     let sent_at = ticket.now();
     let request = Request {
         token_hint: floor.map(TokenHint::AtLeast),
+        lease: ticket.current_lease(),
         ..ticket.request.clone()
     };
     match session.backend.call(Operation::Renew, &request).await? {

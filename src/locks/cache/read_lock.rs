@@ -1,15 +1,14 @@
 //! Acquires the read lock under which a key is loaded.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use smallvec::smallvec;
 use tokio::time::{Instant, sleep};
 
 use super::core::{Core, Locks, Options};
 use crate::engine::{
-    Acquire, Claim, Covered, CoveredRead, Generation, GuardPart, GuardView, LockEntry, LockOptions,
-    OwnedTicket, RETRY_DELAY, is_unbroken,
+    Acquire, CacheLease, Claim, Covered, CoveredRead, Generation, GuardPart, GuardView, LockEntry,
+    LockOptions, OwnedTicket, RETRY_DELAY, is_unbroken,
 };
 use crate::error::LockError;
 use crate::locks::guard::Guard;
@@ -144,7 +143,7 @@ impl<T> ReadLock<'_, T> {
             Locks::Single(_) => Some(Generation::Endless),
             Locks::Keyed { generations, .. } => {
                 generations
-                    .current(self.entry.session(), &self.entry.name, self.short_lease())
+                    .current(self.entry.session(), &self.entry.name, self.cache_lease())
                     .await
             }
         }
@@ -156,7 +155,7 @@ impl<T> ReadLock<'_, T> {
             lock: &self.entry.name,
             cache: self.core.locks.name(),
             owner: owner.as_ref(),
-            volume_lease: self.short_lease(),
+            volume_lease: self.cache_lease(),
             lease: match self.core.locks {
                 // One value is cheap to renew, and may share its lock with writers that revoke nothing.
                 Locks::Single(_) => self.options.chosen_lease(session),
@@ -175,7 +174,8 @@ impl<T> ReadLock<'_, T> {
         if Owner::current().is_some() {
             return lock;
         }
-        let lease = Some(self.short_lease()).filter(|it| *it != self.entry.session().config.lease);
+        let lease =
+            Some(self.cache_lease().usual).filter(|it| *it != self.entry.session().config.lease);
         lock.options.lease = lock.options.lease.or(lease);
         lock.dedicated()
     }
@@ -198,7 +198,10 @@ impl<T> ReadLock<'_, T> {
         Guard::new(smallvec![part], smallvec![self.entry.clone()], token)
     }
 
-    fn short_lease(&self) -> Duration {
-        self.options.hold_lease(self.entry.session())
+    fn cache_lease(&self) -> CacheLease {
+        CacheLease {
+            usual: self.options.hold_lease(self.entry.session()),
+            longest: self.options.chosen_lease(self.entry.session()),
+        }
     }
 }

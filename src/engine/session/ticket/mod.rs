@@ -47,6 +47,7 @@
 //! | `not_held_at` | Renewer | `on_not_held` | Only rises |
 //! | `loss` | Whichever detects it first | `on_not_held`, `end`, `end_use`, `report_loss` | Never cleared |
 //! | `round_trip` | Acquirer | `on_queued`, `on_granted` | |
+//! | `is_shortened` | Acquirer, renewer | `on_granted`, `on_renewed`, for a volume lease | Never cleared |
 //! | `role` | The creator | `set_role`, before the first request. A ticket that may queue gets it only after its grant | Set once |
 //! | `last_token` | Acquirer | `issue_token`, for each task that gets the hold | Only rises |
 //! | | A multi-lock | `on_token_raised`, on a pinned ticket | |
@@ -124,6 +125,7 @@ impl Ticket {
                 unconfirmed_at: None,
                 not_held_at: None,
                 needs_revalidation: false,
+                is_shortened: false,
                 loss: None,
                 round_trip: Duration::ZERO,
             }),

@@ -161,7 +161,8 @@ impl Ticket {
         let state = self.state.lock_unpoisoned();
         state.user.is_some()
             && state.lease().is_some_and(|lease| {
-                (lease.expires_at - self.now()).saturating_sub(within) < self.renewal_threshold()
+                (lease.expires_at - self.now()).saturating_sub(within)
+                    < self.renewal_threshold(&state)
             })
     }
 
@@ -170,7 +171,7 @@ impl Ticket {
         self.cache_hold()?;
         let state = self.state.lock_unpoisoned();
         let lease = state.lease().filter(|_| state.is_background())?;
-        lease.expires_at.checked_sub(self.renewal_threshold())
+        lease.expires_at.checked_sub(self.renewal_threshold(&state))
     }
 
     /// Returns whether the hold ran out while in use, and has not been released yet.

@@ -67,8 +67,9 @@ impl Ticket {
         });
     }
 
-    pub fn on_granted(&self, grant: Grant, sent_at: Instant) {
+    pub fn on_granted(&self, mut grant: Grant, sent_at: Instant) {
         self.update(|state, now| {
+            self.shorten_if_prompt(state, &mut grant, sent_at, now);
             state.round_trip = now - sent_at;
             if !state.is_ended() && state.not_held_at <= Some(sent_at) {
                 state.hold(Lease {
@@ -82,8 +83,9 @@ impl Ticket {
         });
     }
 
-    pub fn on_renewed(&self, grant: Grant, sent_at: Instant) {
+    pub fn on_renewed(&self, mut grant: Grant, sent_at: Instant) {
         self.update(|state, now| {
+            self.shorten_if_prompt(state, &mut grant, sent_at, now);
             if grant.is_contended {
                 state.mark_wanted(now);
             }

@@ -21,7 +21,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Ticket;
-use super::state::Phase;
+use super::state::{Phase, TicketState, expiry};
+use crate::protocol::Grant;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::sync::MutexExt;
 
@@ -30,7 +31,11 @@ pub enum Role {
     /// Any lock that the application acquires.
     Guard,
     /// The short lease that covers the long holds of a client's caches.
-    Volume(SharedDeadline),
+    Volume {
+        /// If the request's lease is longer, that lasts only until the first prompt reply.
+        usual_lease: Duration,
+        deadline: SharedDeadline,
+    },
     /// The read hold on a cache as a whole.
     Generation(CacheHold, SharedDeadline),
     /// The read hold of one value, while it is loaded and while it is cached.
@@ -96,7 +101,7 @@ impl Ticket {
     }
 
     pub fn is_volume(&self) -> bool {
-        matches!(self.role(), Role::Volume(_))
+        matches!(self.role(), Role::Volume { .. })
     }
 
     /// Returns the volume lease that covers this hold.
@@ -104,9 +109,58 @@ impl Ticket {
         self.cache_hold()?.volume.as_deref()
     }
 
-    /// Returns how long the hold blocks others if its client crashes.
+    /// Returns how long the hold blocks others if its client crashes, unless the backend is slow.
     pub fn effective_lease(&self) -> Duration {
-        self.volume().unwrap_or(self).request.lease
+        self.volume().unwrap_or(self).usual_lease()
+    }
+
+    /// Returns the lease that the next renewal asks for.
+    pub fn current_lease(&self) -> Duration {
+        match self.is_volume() {
+            true => self.lease_in(&self.state.lock_unpoisoned()),
+            false => self.request.lease,
+        }
+    }
+
+    fn lease_in(&self, state: &TicketState) -> Duration {
+        match state.is_shortened {
+            true => self.usual_lease(),
+            false => self.request.lease,
+        }
+    }
+
+    /// Returns a volume lease to its usual length at the first prompt reply. Call this before the reply
+    /// is applied, with its `grant`.
+    ///
+    /// The lease of a ticket never grows again: a delayed renewal for the short length would then end
+    /// it on the backend before it ends here.
+    pub(super) fn shorten_if_prompt(
+        &self,
+        state: &mut TicketState,
+        grant: &mut Grant,
+        sent_at: Instant,
+        now: Instant,
+    ) {
+        let usual = self.usual_lease();
+        if usual == self.request.lease {
+            return;
+        }
+        if !state.is_shortened && now - sent_at < usual / 6 {
+            state.is_shortened = true;
+            if let Phase::Held(lease) = &mut state.phase {
+                lease.expires_at = lease.expires_at.min(expiry(now, usual));
+            }
+        }
+        if state.is_shortened {
+            grant.lease = grant.lease.min(usual);
+        }
+    }
+
+    fn usual_lease(&self) -> Duration {
+        match self.role() {
+            Role::Volume { usual_lease, .. } => *usual_lease,
+            _ => self.request.lease,
+        }
     }
 
     /// Like [`is_held`](Self::is_held), but takes no mutex for a volume lease or a generation that is
@@ -128,13 +182,13 @@ impl Ticket {
             let Phase::Waiting { lease_start } = self.state.lock_unpoisoned().phase else {
                 return false;
             };
-            lease_start + volume.request.lease * 2 / 3 < self.now()
+            lease_start + volume.current_lease() * 2 / 3 < self.now()
         })
     }
 
     /// Returns how much of the lease is left when its renewal is due.
-    pub(super) fn renewal_threshold(&self) -> Duration {
-        let lease = self.request.lease;
+    pub(super) fn renewal_threshold(&self, state: &TicketState) -> Duration {
+        let lease = self.lease_in(state);
         if lease != COVERED_LEASE || self.volume().is_none() {
             return lease * 2 / 3;
         }
@@ -146,7 +200,7 @@ impl Ticket {
 
     pub(super) fn shared_deadline(&self) -> Option<&SharedDeadline> {
         match self.role.get()? {
-            Role::Volume(deadline) | Role::Generation(_, deadline) => Some(deadline),
+            Role::Volume { deadline, .. } | Role::Generation(_, deadline) => Some(deadline),
             Role::Guard | Role::Entry(_) => None,
         }
     }
@@ -154,7 +208,7 @@ impl Ticket {
     pub(super) fn cache_hold(&self) -> Option<&CacheHold> {
         match self.role.get()? {
             Role::Generation(hold, _) | Role::Entry(hold) => Some(hold),
-            Role::Guard | Role::Volume(_) => None,
+            Role::Guard | Role::Volume { .. } => None,
         }
     }
 

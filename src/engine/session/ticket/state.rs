@@ -32,6 +32,8 @@ pub struct TicketState {
     pub not_held_at: Option<Instant>,
     /// The hold must not be relied on until a renewal sent after `unconfirmed_at` succeeds.
     pub needs_revalidation: bool,
+    /// A volume lease that was acquired for longer than usual is back to its usual length.
+    pub is_shortened: bool,
     pub loss: Option<LossReason>,
     /// How long the latest acquiring request took.
     pub round_trip: Duration,
@@ -83,6 +85,10 @@ impl TicketState {
             ),
             ("was_queued is final", self.was_queued >= before.was_queued),
             ("a pin is final", self.is_pinned >= before.is_pinned),
+            (
+                "a lease never grows",
+                self.is_shortened >= before.is_shortened,
+            ),
             (
                 "contention is final",
                 self.is_contended >= before.is_contended,
