@@ -48,10 +48,11 @@ impl Caller {
         let expected: Vec<_> = lookup.keys().into_iter().map(expected).collect();
         let caches = self.process().caches.lock().unwrap().clone();
         let mut keyed = caches.keyed;
-        let mut single = caches.single[KEYS.iter().position(|it| *it == name).unwrap()].clone();
+        let index = KEYS.iter().position(|it| *it == name);
+        let mut single = index.map(|index| caches.single[index].clone());
         if let Some(limit) = lookup.read_through_after {
             keyed = keyed.read_through_after(limit);
-            single = single.read_through_after(limit);
+            single = single.map(|single| single.read_through_after(limit));
         }
         // A body with nested steps runs only in the first load.
         let (mut body, has_loaded) = (body, AtomicBool::new(false));
@@ -72,7 +73,7 @@ impl Caller {
         let result = match lookup.form {
             Form::Get => keyed.get(key, load()).await.map(only),
             Form::GetWith => keyed.get_with(key, load).await.map(only).map_err(unshared),
-            Form::Single => single.get_with(load).await.map(only).map_err(unshared),
+            Form::Single => single.unwrap().get_with(load).await.map(only).map_err(unshared),
             Form::Many(_) | Form::Page(..) => {
                 let keys = lookup.keys().into_iter().map(key_of);
                 keyed.get_many_with(keys, load_all).await.map_err(unshared)

@@ -216,7 +216,7 @@ impl Lookup {
         let further = match self.form {
             Form::Page(rows, odd) => return [&[self.key], &ROWS[..rows], odd.as_slice()].concat(),
             Form::Many(further) => further,
-            _ => 0,
+            _ => return vec![self.key],
         };
         let keys = KEYS.into_iter().cycle().skip_while(|key| *key != self.key);
         keys.take(1 + further).collect()

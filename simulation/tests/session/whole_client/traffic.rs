@@ -67,6 +67,7 @@ pub fn healthy() -> Program {
     match fastrand::u8(..4) {
         0 => program.tasks.extend(traffic.jobs()),
         1 => program.tasks.extend(traffic.lookups_within_writes()),
+        _ if one_in(6) => program.tasks.push(traffic.failing_lookups()),
         _ => {}
     }
     program
@@ -277,6 +278,20 @@ impl Traffic {
             });
         }
         readers
+    }
+
+    /// A burst of callers that cannot share their error.
+    fn failing_lookups(&self) -> Task {
+        let lookup = Lookup {
+            bound: Some(2 * self.lookup_bound()),
+            ..Lookup::new(INVALID, Form::Get)
+        };
+        let lookup = Step::new(Action::Lookup(lookup), [sleep(self.load)]);
+        let (count, period) = (30, MILLI);
+        self.task(vec![Step::new(
+            Action::Arrivals { count, period },
+            [lookup],
+        )])
     }
 
     fn writers(&self) -> Vec<Task> {
