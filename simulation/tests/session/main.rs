@@ -44,7 +44,7 @@ library_modules! {
     quorum = "../../../src/backend/redlock/quorum/mod.rs";
     runtime = "../../../src/runtime/mod.rs";
     sync = "../../../src/sync.rs";
-    telemetry = "../../../src/telemetry.rs";
+    telemetry = "../../../src/telemetry/mod.rs";
 }
 
 const MILLI: Duration = Duration::from_millis(1);
