@@ -89,6 +89,7 @@ pub struct Connection {
     state: watch::Receiver<State>,
     generation: Arc<AtomicU64>,
     probe_requested: Arc<Notify>,
+    has_renewed: Arc<AtomicBool>,
     history: Arc<ConnectionHistory>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
@@ -119,6 +120,7 @@ impl Connection {
         };
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let probe_requested = Arc::new(Notify::new());
+        let has_renewed = Arc::<AtomicBool>::default();
         let generation = Arc::<AtomicU64>::default();
         let history = Arc::new(match channel {
             Some(_) => ConnectionHistory::default(),
@@ -134,6 +136,7 @@ impl Connection {
             state: sender,
             generation: generation.clone(),
             probe_requested: probe_requested.clone(),
+            has_renewed: has_renewed.clone(),
         };
         let close_signal = config.close_signal.clone();
         Self {
@@ -141,6 +144,7 @@ impl Connection {
             state,
             generation,
             probe_requested,
+            has_renewed,
             history,
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
@@ -260,6 +264,11 @@ impl Connection {
     /// Triggers a health check.
     pub fn probe(&self) {
         self.probe_requested.notify_one();
+    }
+
+    /// Saves the next periodic health check: only a live primary grants a renewal.
+    pub fn on_renewed(&self) {
+        self.has_renewed.store(true, SeqCst);
     }
 
     pub fn is_connected(&self) -> bool {

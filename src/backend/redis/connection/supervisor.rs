@@ -22,7 +22,7 @@ use crate::backend::redis::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
 
-/// How often the server's role is checked, unless a probe comes first.
+/// How often the server's role is checked, unless a probe comes first or a renewal has shown it.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// How often to retry a subscription that a full server has refused.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +33,7 @@ pub(super) struct Supervisor {
     pub state: watch::Sender<State>,
     pub generation: Arc<AtomicU64>,
     pub probe_requested: Arc<Notify>,
+    pub has_renewed: Arc<AtomicBool>,
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
     /// That of the latest socket.
@@ -196,7 +197,10 @@ impl Supervisor {
         let initial_round_trip = raw.round_trip_time();
         config.policy.observe_round_trip(initial_round_trip);
         loop {
-            let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
+            let probe = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
+            if self.has_renewed.swap(false, SeqCst) && probe.is_err() {
+                continue;
+            }
             let sent_at = Instant::now();
             let mut hello = pin!(raw.send(HELLO));
             let Some(reply) = raw.while_responsive(hello.as_mut()).await else {
