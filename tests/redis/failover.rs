@@ -105,6 +105,7 @@ async fn assert_fresh_after_a_long_partition(later_writes: usize) -> Result {
         reader.cache::<u64>("shop:prices", 10),
         reader.cache::<u64>("stock", 10),
     );
+    let offer = reader.cached::<u64>("home:offer");
     let price = Arc::new(AtomicU64::new(100));
     let load = || {
         let price = price.clone();
@@ -113,6 +114,7 @@ async fn assert_fresh_after_a_long_partition(later_writes: usize) -> Result {
 
     let guard = writer.cache::<u64>("shop:prices", 10).write("boots").await?;
     guard.unlock().await?;
+    writer.cached::<u64>("home:offer").write().await?.unlock().await?;
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(11 * 60)).await;
     tokio::time::resume();
@@ -124,10 +126,11 @@ async fn assert_fresh_after_a_long_partition(later_writes: usize) -> Result {
     // clock from affecting their holds.
     assert_eq!(*prices.get_with("boots", load).await?, 100);
     assert_eq!(*stock.get_with("boots", load).await?, 100);
+    assert_eq!(*offer.get_with(load).await?, 100);
     price.store(80, SeqCst);
     servers.fail_over();
     with_timeout("a fresh value", async {
-        while *prices.get_with("boots", load).await? != 80 {
+        while *prices.get_with("boots", load).await? != 80 || *offer.get_with(load).await? != 80 {
             sleep(20 * MILLI).await;
         }
         anyhow::Ok(())

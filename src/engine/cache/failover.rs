@@ -6,7 +6,7 @@
 //!
 //! A partition can last for any time, and the client cannot tell when it began. So no write is too
 //! old to repeat. To bound its memory, the client replaces the oldest names by their *stems*, the
-//! text before the first colon, and clears every cache that has one of those stems.
+//! text before the first colon, and invalidates everything that is cached under one of those stems.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, Weak};
@@ -22,7 +22,7 @@ use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::error::LockError;
-use crate::protocol::{Kind, TicketId, TicketTags, generation};
+use crate::protocol::{Kind, LockInfo, TicketId, TicketTags, generation};
 use crate::sync::MutexExt;
 use crate::telemetry;
 
@@ -77,11 +77,11 @@ impl RecentWrites {
     pub fn repeat(&self, session: &Arc<Session>) {
         let mut state = self.0.lock_unpoisoned();
         let names = state.names.iter().map(|(lock, _)| lock);
-        // A stem without a key can be the name of a `Cached`.
+        // A stem can be the name of an older client's `Cached`, whose hold is not marked.
         let locks = names.chain(&state.dropped.0).cloned().collect();
         let (weak, dropped) = (Arc::downgrade(session), state.dropped.clone());
         let repetition = session.tasks.spawn(async move {
-            tokio::join!(repeat_all(&weak, locks), clear_caches(&weak, &dropped))
+            tokio::join!(repeat_all(&weak, locks), repeat_stems(&weak, &dropped))
         });
         if let Some(previous) = state.repetition.replace(repetition) {
             previous.abort();
@@ -106,33 +106,40 @@ fn stem(name: &str) -> &str {
     name.split_once(':').map_or(name, |(stem, _)| stem)
 }
 
-/// Writes to the locks that stand for the caches with a dropped name.
-async fn clear_caches(weak: &Weak<Session>, dropped: &Stems) {
+/// Invalidates the values that may have had a dropped name.
+async fn repeat_stems(weak: &Weak<Session>, dropped: &Stems) {
     if dropped.0.is_empty() {
         return;
     }
-    let pattern = format!("{}*", generation::PREFIX);
-    let generations = loop {
+    // One write clears a keyed cache, which leaves little for the second listing.
+    repeat_listed(weak, &format!("{}*", generation::PREFIX), |lock| {
+        let cache = lock.name.strip_prefix(generation::PREFIX).and_then(|it| it.split_once(':'));
+        cache.is_some_and(|(_index, cache)| dropped.includes(cache))
+    })
+    .await;
+    // A `Cached` has no generation.
+    repeat_listed(weak, "*", |lock| {
+        dropped.includes(&lock.name)
+            && !lock.name.starts_with(generation::PREFIX)
+            && lock.holders.iter().any(|it| TicketId::parse(&it.ticket).is_for_cache())
+    })
+    .await;
+}
+
+async fn repeat_listed(weak: &Weak<Session>, pattern: &str, filter: impl Fn(&LockInfo) -> bool) {
+    let locks = loop {
         let Some(session) = weak.upgrade() else {
             return;
         };
-        match session
-            .with_retry(|backend| backend.inspect(&pattern))
-            .await
-            .map_err(Into::into)
-        {
-            Ok(generations) => break generations,
+        match session.with_retry(|backend| backend.inspect(pattern)).await.map_err(Into::into) {
+            Ok(locks) => break locks,
             Err(LockError::Unavailable(_)) => sleep(RETRY_DELAY).await,
             Err(LockError::Closed) => return,
-            Err(_) => return telemetry::invalidation_not_repeated(&pattern),
+            Err(_) => return telemetry::invalidation_not_repeated(pattern),
         }
     };
-    let is_affected = |lock: &String| {
-        let cache = lock.strip_prefix(generation::PREFIX).and_then(|it| it.split_once(':'));
-        cache.is_some_and(|(_index, cache)| dropped.includes(cache))
-    };
-    let locks = generations.into_iter().map(|lock| lock.name).filter(is_affected);
-    repeat_all(weak, locks.map(Arc::from).collect()).await;
+    let names = locks.into_iter().filter(filter).map(|lock| Arc::from(lock.name));
+    repeat_all(weak, Vec::from_iter(names)).await;
 }
 
 /// Works in passes, so that a shard that is down does not hold up the names on the others.

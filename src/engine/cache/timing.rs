@@ -66,7 +66,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub const MIN_CYCLE_TIME: Duration = Duration::from_secs(5);
 
 /// A client remembers at least this much of its writes, to repeat them after a failover. That matters
-/// to the caches that cannot be cleared instead: a `Cached`, and those of older clients.
+/// to the caches of older clients, which a listing cannot tell from other readers.
 pub const WRITE_HISTORY: Duration = Duration::from_secs(60);
 
 /// How long such a repetition waits if no reader is marked as a cache. An older client's cache may still
