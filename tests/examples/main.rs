@@ -13,12 +13,14 @@ mod axum_service;
 #[allow(dead_code, reason = "the tests call only some handlers")]
 #[path = "../../examples/axum_service.rs"]
 mod axum_handlers;
-#[cfg(feature = "cli")]
+#[cfg(any(feature = "cli", feature = "postgres"))]
 #[path = "../support/clients.rs"]
 mod clients;
 #[cfg(feature = "cli")]
 #[path = "../cli/harness/http.rs"]
 mod http;
+#[cfg(feature = "postgres")]
+mod postgres_cache;
 #[path = "../support/mod.rs"]
 mod support;
 

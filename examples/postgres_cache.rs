@@ -1,0 +1,114 @@
+//! A cache over PostgreSQL. Each write takes its connection and commits within the key's write lock.
+//!
+//! It replaces the tables `example_price` and `example_price_change`. The locks are in memory, unless
+//! you add `-- --url redis://127.0.0.1`, or the URL of any other backend.
+//!
+//! ```sh
+//! DATABASE_URL=postgres://postgres@127.0.0.1/postgres cargo run --features postgres --example postgres_cache
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::future::select_all;
+use lockwright::{Cache, Client};
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::timeout;
+use tokio_postgres::{Client as Connection, NoTls};
+
+mod support;
+
+/// The number of connections in a pool.
+pub const POOL_SIZE: usize = 2;
+
+/// Creates the tables, with two prices.
+pub const SCHEMA: &str = "
+    DROP TABLE IF EXISTS example_price, example_price_change;
+    CREATE TABLE example_price (id INT PRIMARY KEY, cents INT NOT NULL);
+    CREATE TABLE example_price_change (id INT NOT NULL, cents INT NOT NULL);
+    INSERT INTO example_price VALUES (1, 100), (2, 250)";
+
+const SELECT_PRICE: &str = "SELECT cents FROM example_price WHERE id = $1";
+const RAISE_PRICE: &str = "UPDATE example_price SET cents = cents + $2 WHERE id = $1";
+const LOG_CHANGE: &str = "INSERT INTO example_price_change VALUES ($1, $2)";
+
+/// Stands in for the pool of sqlx or deadpool.
+#[derive(Clone)]
+pub struct Pool(Arc<[Mutex<Connection>]>);
+
+impl Pool {
+    /// Opens all connections.
+    pub async fn connect(url: &str) -> Result<Self> {
+        let mut connections = Vec::new();
+        for _ in 0..POOL_SIZE {
+            let (connection, driver) = tokio_postgres::connect(url, NoTls).await?;
+            tokio::spawn(driver);
+            connections.push(Mutex::new(connection));
+        }
+        Ok(Self(connections.into()))
+    }
+
+    /// Waits for a free connection.
+    pub async fn get(&self) -> MutexGuard<'_, Connection> {
+        select_all(self.0.iter().map(|connection| Box::pin(connection.lock()))).await.0
+    }
+}
+
+/// The state of one process.
+#[derive(Clone)]
+pub struct Shop {
+    prices: Cache<Option<i32>>, // `None` caches the absence of a row
+    pool: Pool,
+}
+
+impl Shop {
+    /// Creates the cache, which clones share.
+    pub fn new(client: &Client, pool: Pool) -> Self {
+        let prices = client.cache("prices", 10_000);
+        Self { prices, pool }
+    }
+
+    /// Queries the database only on a miss.
+    pub async fn price(&self, id: i32) -> Result<Option<i32>> {
+        let pool = self.pool.clone();
+        let select = async move {
+            let row = pool.get().await.query_opt(SELECT_PRICE, &[&id]).await?;
+            anyhow::Ok(row.map(|row| row.get(0)))
+        };
+        let load = || async { timeout(Duration::from_secs(10), select).await? };
+        Ok(*self.prices.get_with(&id.to_string(), load).await?)
+    }
+
+    /// Invalidates the price in every process.
+    pub async fn raise_price(&self, id: i32, cents: i32) -> Result<()> {
+        let pool = self.pool.clone();
+        let update = async move |_| {
+            let mut connection = pool.get().await; // only once the lock is held
+            let transaction = connection.transaction().await?;
+            transaction.execute(RAISE_PRICE, &[&id, &cents]).await?;
+            transaction.execute(LOG_CHANGE, &[&id, &cents]).await?;
+            Ok(transaction.commit().await?) // before the lock is released
+        };
+        self.prices.write(&id.to_string()).call_to_completion(update).await
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let pool = Pool::connect(&std::env::var("DATABASE_URL")?).await?;
+    pool.get().await.batch_execute(SCHEMA).await?;
+
+    // Each client stands in for a process.
+    let web_client = Client::connect(support::url()).await?;
+    let admin_client = Client::connect(support::url()).await?;
+    let web = Shop::new(&web_client, pool.clone());
+    let admin = Shop::new(&admin_client, pool);
+
+    println!("before the write: {:?}", web.price(1).await?);
+    admin.raise_price(1, 20).await?;
+    println!("after the write: {:?}", web.price(1).await?);
+
+    tokio::join!(web_client.close(), admin_client.close());
+    Ok(())
+}
