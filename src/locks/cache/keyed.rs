@@ -21,6 +21,9 @@ use crate::protocol::{Kind, generation};
 /// a writer waits. When the cache is full, a rarely used entry is evicted. Create
 /// the cache once with [`Client::cache`](crate::Client::cache); clones share its entries.
 ///
+/// The manual's `docs/cache-reference.md` has the default leases, the bound of every wait, and the
+/// failures after which a value can be stale.
+///
 /// # Examples
 ///
 /// ```
@@ -62,11 +65,9 @@ impl<T> Cache<T> {
 
     /// Sets the lease of the cache's locks, which bounds how long a crashed process blocks a key.
     ///
-    /// By default, a write has the client's lease. Cached values have 6 s, or the client's lease if
-    /// that is shorter, or a fifth of it if it is above 30 s. See [`Lock::lease`].
-    ///
-    /// A load may block a writer for this long, and at least 5 s. By default, that limit is the
-    /// client's lease.
+    /// It also limits how long a load may block a writer. By default, that limit and a write have the
+    /// client's lease, and cached values a shorter one: see `docs/cache-reference.md` and
+    /// [`Lock::lease`].
     ///
     /// Redlock, etcd and ZooKeeper always use the client's lease.
     #[must_use]
@@ -103,7 +104,8 @@ impl<T> Cache<T> {
     /// Returns the value cached for `key`, or acquires the key's read lock and calls `load`.
     ///
     /// Concurrent callers share one load, and its error. The load can re-enter its read lock and
-    /// its caller's locks, and can get other keys.
+    /// its caller's locks, and can get other keys. It may run in another task, without the caller's
+    /// task-local values.
     ///
     /// Nothing is cached or shared within [`call`](Lock::call) or [`with`](Lock::with) on the key's
     /// lock, or in the scope of an [`Owner`](crate::Owner), because the caller may be writing.
@@ -117,9 +119,9 @@ impl<T> Cache<T> {
     ///   the load.
     /// * [`LockError::TimedOut`] if the load has kept a writer waiting for a [lease](Self::lease). That
     ///   cancels the load.
-    /// * [`LockError::TimedOut`] after waiting for others for two minutes, or two leases if that is
-    ///   longer.
-    /// * [`LockError::TimedOut`] after about 5 s if the key's writer waits for a lock of an enclosing
+    /// * [`LockError::TimedOut`] after waiting for others until the deadline in
+    ///   `docs/cache-reference.md`.
+    /// * [`LockError::TimedOut`] if the key's writer waits for a lock of an enclosing
     ///   [`call`](Lock::call), which is a deadlock.
     /// * [`LockError::Refused`] if the capacity is zero, or the load needs its own value.
     ///
@@ -133,8 +135,8 @@ impl<T> Cache<T> {
     /// cache even if every caller has given up, so give it a timeout of its own.
     ///
     /// A load that can re-enter a lock of its caller is cancelled with that caller instead, like any
-    /// callee, and the next caller runs its own. So does one that has waited half a second for a
-    /// caller whose future is kept but no longer polled.
+    /// callee, and the next caller runs its own. So does one whose caller's future is kept but no
+    /// longer polled.
     #[doc(alias = "try_get_with")]
     pub fn get_with<E, Fut>(
         &self,
@@ -291,14 +293,14 @@ impl<T> Cache<T> {
     ///
     /// Once it has returned, no lookup that begins receives a value whose load began before the call.
     /// Lookups do not wait for it, and running loads are not cancelled. Like a write, it waits for
-    /// the [lease](Self::lease) of a process that has crashed. Nothing is cached for 0.4 s of that.
+    /// the [lease](Self::lease) of a process that has crashed.
     ///
-    /// It does not reach a cache in lockwright 0.1.1 or earlier, nor a [`Cached`](crate::Cached).
+    /// It does not reach a [`Cached`](crate::Cached).
     ///
     /// # Errors
     ///
-    /// Returns any error of [`Lock::lock`], or [`LockError::TimedOut`] after two minutes, or two
-    /// leases if that is longer. Some caches may then still have their values, so call it again.
+    /// Returns any error of [`Lock::lock`], or [`LockError::TimedOut`] at the same deadline as a
+    /// lookup. Some caches may then still have their values, so call it again.
     ///
     /// # Cancel safety
     ///

@@ -121,7 +121,7 @@ impl<T> Cached<T> {
     ///
     /// No write is missed, but wakeups can be spurious: call this in a loop with [`get`](Self::get)
     /// to build a latch, a barrier or a condition variable. Where `get` caches nothing, it
-    /// completes after 1.5 s.
+    /// completes after a short pause.
     #[doc(alias = "CountDownLatch")]
     #[doc(alias = "Condition")]
     pub async fn changed(&self, seen: &Arc<T>) {

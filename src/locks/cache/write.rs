@@ -34,6 +34,8 @@ impl Lock {
     /// more afterwards, as soon as the backend allows, which invalidates them again. To detect every
     /// such loss, the result is returned only after a renewal, or else the end of the lease.
     ///
+    /// The task runs on the client's runtime, without the caller's task-local values.
+    ///
     /// # Errors
     ///
     /// As for [`call`](Lock::call). Once [`Client::close`](crate::Client::close) has been called,
