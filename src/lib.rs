@@ -131,6 +131,8 @@ mod manual {
     struct Recipes;
     #[doc = include_str!("../docs/reentrancy.md")]
     struct Reentrancy;
+    #[doc = include_str!("../docs/reentry-rules.md")]
+    struct ReentryRules;
     #[doc = include_str!("../docs/testing.md")]
     struct Testing;
 }
