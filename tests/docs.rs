@@ -7,6 +7,8 @@ use std::process::Command;
 
 #[path = "docs/job_recipes.rs"]
 mod job_recipes;
+#[path = "docs/traps.rs"]
+mod traps;
 
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -167,6 +169,15 @@ fn pages_with_rust_code_are_doctests() {
             "add {path} to the `manual` module in src/lib.rs"
         );
     }
+}
+
+/// A doctest would not compile without the `postgres` feature, so the block is marked `rs`.
+#[test]
+fn caching_guide_quotes_the_postgres_example() {
+    let guide = read(Path::new("docs/caching.md"));
+    let (_, rest) = guide.split_once("```rs\n").expect("a quoted block");
+    let (quote, _) = rest.split_once("```").expect("the end of the block");
+    assert!(read(Path::new("examples/postgres_cache.rs")).contains(quote));
 }
 
 #[test]

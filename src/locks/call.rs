@@ -109,7 +109,8 @@ impl Lock {
     /// the lock is already held. A re-entry runs `work`, as it does with `call`.
     ///
     /// This only keeps runs from overlapping. A host that comes after the release runs the job
-    /// again, so use [`call_once`](Lock::call_once) for a schedule.
+    /// again, so use [`call_once`](Lock::call_once) for a schedule. The running job may also miss what
+    /// a skipped caller has just added, so use `call` to drain a queue.
     ///
     /// A [`Cache`](crate::Cache) holds `<name>:<key>` for each of its values, and releases it only
     /// for a waiter. The work is skipped for such a name too, which logs a warning.
@@ -128,10 +129,10 @@ impl Lock {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> anyhow::Result<()> {
     /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # async fn drain_outbox() -> anyhow::Result<u32> { Ok(3) }
-    /// match client.lock("outbox").try_call(|_| drain_outbox()).await? {
-    ///     Some(count) => println!("sent {count} messages"),
-    ///     None => println!("another host is sending them"),
+    /// # async fn purge_sessions() -> anyhow::Result<u32> { Ok(3) }
+    /// match client.lock("purge-sessions").try_call(|_| purge_sessions()).await? {
+    ///     Some(count) => println!("purged {count} expired sessions"),
+    ///     None => println!("another host is purging them"),
     /// }
     /// # Ok(())
     /// # }

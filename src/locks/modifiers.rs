@@ -95,6 +95,8 @@ impl Lock {
     ///
     /// Smaller requests do not overtake a larger one in the queue. Acquiring fails with
     /// [`LockError::Refused`](crate::LockError::Refused) if `permits` is out of range or the lock is not a semaphore.
+    /// A weight above the declared or the [current size](Self::resize) is refused, even while it waits,
+    /// unless the semaphore is paused.
     ///
     /// # Examples
     ///

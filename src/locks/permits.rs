@@ -50,7 +50,7 @@ impl Lock {
     }
 
     /// Returns a semaphore's current size: the declared one, unless it has been
-    /// [resized](Self::resize).
+    /// [resized](Self::resize). It is zero during a pause.
     ///
     /// # Errors
     ///

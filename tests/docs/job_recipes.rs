@@ -26,6 +26,12 @@ async fn back_up(client: &Client, schedule: &str, slot: SystemTime, job: impl Jo
     Ok(())
 }
 
+fn nightly_slot(now: SystemTime) -> Result<SystemTime> {
+    let (day, due) = (24 * 3600, 23 * 3600); // 23:00 UTC
+    let seconds = now.duration_since(UNIX_EPOCH)?.as_secs() + 5; // a tick may be early
+    Ok(UNIX_EPOCH + Duration::from_secs(seconds - (seconds - due) % day))
+}
+
 fn pool(client: &Client) -> Lock {
     client.semaphore("workers", 4).fair() // this number never changes
 }
@@ -55,7 +61,7 @@ fn manual_has_the_same_code() {
     let source = include_str!("job_recipes.rs");
     let recipes = source.split("\n\n").take_while(|item| !item.starts_with("trait"));
     let recipes: Vec<_> = recipes.filter(|item| item.contains("fn ")).collect();
-    assert_eq!(recipes.len(), 5);
+    assert_eq!(recipes.len(), 6);
     for recipe in recipes {
         let recipe = recipe.replace("impl Job", "impl Future<Output = Result<()>>");
         assert!(
@@ -126,6 +132,16 @@ async fn schedules_run_separately_and_never_overlap() -> Result<()> {
     });
     try_join_all(midnight).await?;
     assert_eq!(runs.get(), 2);
+    Ok(())
+}
+
+#[test]
+fn morning_catch_up_leaves_the_coming_slot() -> Result<()> {
+    let (last_night, tonight) = (minute(23 * 60), minute(47 * 60));
+    assert_eq!(nightly_slot(minute(32 * 60))?, last_night);
+    for tick in [tonight - Duration::from_secs(5), tonight, tonight + MINUTE] {
+        assert_eq!(nightly_slot(tick)?, tonight);
+    }
     Ok(())
 }
 

@@ -19,7 +19,9 @@ const MAX_LEAD: Duration = Duration::from_secs(60);
 /// them. A late tick belongs to the slot that has begun. A tick that is early by up to 5 s, or a
 /// quarter of `period` if that is less, belongs to the one that is about to begin.
 ///
-/// Call this when the scheduler fires, before any wait.
+/// Call this when the scheduler fires, before any wait. A run that catches up on a missed one must
+/// pass the scheduled time instead, or it can use up the slot of the next run. This reads the wall
+/// clock, and ignores tokio's paused clock.
 ///
 /// # Errors
 ///
