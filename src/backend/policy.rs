@@ -8,6 +8,7 @@
 //! A lock's own lease must not make a slow link unusable. It never shortens the limits of a
 //! handshake, and it shortens the response timeout only as far as the round-trip time allows. The
 //! short leases of a cache do not count at all: losing one costs less than leaving a slow server.
+//! After a disconnect from a SQL server, no lock's lease counts for two response timeouts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

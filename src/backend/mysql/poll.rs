@@ -1,4 +1,7 @@
 //! Polls for the client's events and for any client's expired rows.
+//!
+//! The delay between polls grows by [`BACKOFF_FACTOR`] up to [`MAX_DELAY`], so it adds at most a
+//! quarter to a wait. A client without tickets polls every [`IDLE_DELAY`].
 
 use std::collections::BTreeSet;
 use std::mem;

@@ -5,6 +5,9 @@
 //! subscription, whether it never had one or lost it in a migration, failover or disconnect. It then
 //! subscribes, and stays subscribed while messages keep coming.
 //!
+//! It subscribes at most once per [`RESUBSCRIBE_INTERVAL`] and lock, and unsubscribes after
+//! [`IDLE_TIMEOUT`] without a message.
+//!
 //! No request waits for any of this, and the broadcast covers every failure to subscribe.
 
 use std::collections::HashMap;

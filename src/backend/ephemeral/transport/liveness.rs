@@ -1,4 +1,6 @@
 //! Distinguishes an unresponsive server from a slow one.
+//!
+//! A connection that has had no reply for a quarter of the response timeout gets a heartbeat.
 
 use std::sync::Mutex;
 use std::time::Duration;

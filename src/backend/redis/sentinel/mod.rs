@@ -2,7 +2,7 @@
 //!
 //! A Sentinel that is cut off together with the primary never learns of the failover, and that
 //! primary keeps accepting writes. So the client follows every Sentinel, and [`reports`] decides
-//! whom to believe.
+//! whom to believe. Besides listening for announcements, it asks each one every [`POLL_INTERVAL`].
 
 mod reports;
 

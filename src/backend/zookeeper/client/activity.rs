@@ -6,6 +6,8 @@
 //!
 //! Activity therefore counts only once it is old enough to have been reported. The caller must then
 //! commit a transaction through the same server, which follows the report on its way to the leader.
+//! So a lease counts from the latest handshake, or from the latest request that is a little over a
+//! quarter of the session timeout old.
 
 use std::collections::VecDeque;
 use std::time::Duration;
