@@ -17,12 +17,18 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
 /// List locks with their holders and waiters
 ///
 /// Reports deadlocks, unresponsive holders and stalled queues. Exits with 1 if no lock matches.
+///
+/// A cache's entries share one row, and its `lockwright:volume:*` and `lockwright:cache:*` locks
+/// are omitted, unless they have waiters. On Redlock, etcd and ZooKeeper, where entries look like
+/// read locks, 100 or more with the same prefix up to a colon share a row.
 #[derive(clap::Args)]
 pub struct Ls {
     /// Show only locks whose names match, such as 'order:*'
     #[arg(default_value = "*")]
     pattern: String,
     /// Refresh the list every second
+    ///
+    /// With --json, each refresh is one line. On Windows, listings are appended instead of redrawn.
     #[arg(long)]
     watch: bool,
 }

@@ -67,6 +67,24 @@ enum Command {
     ///
     /// Exercises every operation that the backend supports. Exits with 1 if a check fails; warnings
     /// do not affect the exit code.
+    ///
+    /// Fails if an operation is rejected, gives a wrong result or takes over 12s, if a listing is
+    /// rejected or misses a held lock, if waking a waiter takes 750ms (which indicates lost
+    /// notifications), or if a job's record is in the future. On a cluster, the operations may not
+    /// reach every shard.
+    ///
+    /// Warns if the median round trip takes 20ms, waking a waiter 50ms or a listing over 12s, if
+    /// `lease` or `unavailable_after` is 1000 or more without a unit, or if a job's record is ahead
+    /// or misread, or the records cannot be scanned. That scan takes at most 5s.
+    ///
+    /// On Redis, it also fails if maxmemory-policy is unreported or not noeviction, over 90% of
+    /// maxmemory is used, the last RDB or AOF write failed, there are two or more replicas and no
+    /// min-replicas-to-write, or the server's clock is off by a second or more.
+    ///
+    /// On Redis, it also warns if AOF is off, there are replicas (a failover can lose locks), a
+    /// partition can cause two holders, or the server does not report its clock. Except on Redlock,
+    /// it warns if a scan of at most 5s finds Redisson's locks, which native keys do not exclude.
+    /// Without the permission +hscan, it sees only their queue, token and reader keys.
     Doctor,
     Dashboard(dashboard::Dashboard),
     /// Print a shell completion script

@@ -18,7 +18,7 @@ use crate::{holders, table};
 pub struct Release {
     /// The exact lock name (not a pattern)
     name: String,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation. Required if stdin is not a terminal
     #[arg(long)]
     yes: bool,
 }

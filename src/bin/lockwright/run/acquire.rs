@@ -26,28 +26,37 @@ const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(clap::Args, Clone)]
 pub struct LockArgs {
     /// Lock names. Several names need a -- before the command, and are acquired all or none
+    ///
+    /// --read, --write, --permits, --slot and --every take only one name.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     /// Maximum time to wait for the lock, such as 10 (seconds), 500ms or 1h30m; 0 tries once. By
     /// default, waits indefinitely unless the backend is unavailable for 10s
+    ///
+    /// Looking up the holder for the message can take a second more.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse)]
     wait: Option<Duration>,
-    /// Try once, like --wait 0
+    /// Try once, like --wait 0. Also spelled --nb
     #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "wait")]
     nonblock: bool,
-    /// The exit code if the lock is busy
+    /// The exit code if the lock is busy (flock uses 1)
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = exit::LOCK_BUSY)]
     conflict_exit_code: exit::Code,
-    /// Print nothing while waiting or if the lock is busy. Errors are still printed
+    /// Print nothing while waiting or if the lock is busy. Errors and warnings are still printed
     #[arg(short, long)]
     pub quiet: bool,
     /// Acquire in FIFO order (guaranteed only if every client uses a fair lock)
+    ///
+    /// Combines with any one of -x, --read, --write, --permits and --any, which exclude each other.
     #[arg(long)]
     fair: bool,
     /// Name this job in `ls`, the dashboard and other runs' messages (truncated to 40 bytes)
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
     /// Acquire an exclusive lock, which is the default
+    ///
+    /// Also spelled -e. It is refused on ZooKeeper and with Redisson, where it would not exclude
+    /// readers.
     #[arg(short = 'x', long, short_alias = 'e', group = "kind")]
     pub exclusive: bool,
     /// Acquire a read lock, shared with other readers

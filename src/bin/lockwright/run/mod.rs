@@ -73,7 +73,7 @@ pub struct Run {
     lock: LockArgs,
     #[command(flatten)]
     slot: SlotArgs,
-    /// The program to run, and its arguments
+    /// The program to run, and its arguments. A script without #! runs in /bin/sh
     #[arg(
         last = true,
         required_unless_present = "script",

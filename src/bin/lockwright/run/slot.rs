@@ -13,6 +13,23 @@ use crate::slots::{SlotDate, is_in_future, reset_command};
 pub struct SlotArgs {
     /// Run only if the command has not yet succeeded for this scheduled time or a later one: Unix
     /// seconds, a date, or a time such as 2027-03-01T03:00+01:00. Without an offset, it is in UTC
+    ///
+    /// A month or a date: `2027-03`, `2027-03-01`, `2027/03/01`, `2027_03_01`.
+    ///
+    /// A time: `2027-03-01T03`, `2027-03-01 03:00`, `2027-03-01_03-00`, `2027/03/01/03`,
+    /// `2027-03-01T03:00:00Z`, `Mon, 01 Mar 2027 03:00:00 GMT`.
+    ///
+    /// With an offset: `2027-03-01T04:00+01:00`, `2027-03-01 04:00:00 +0100 CET`, and the output of
+    /// `date -Ihours`, `date -Iseconds` or `date -R`.
+    ///
+    /// A compact date, from 2000 to 2099: `202703`, `20270301`, `2027030103`, `202703010300`,
+    /// `20270301030000`, `20270301T0300`.
+    ///
+    /// Unix seconds: `1803870000`, or `@1803870000`, which is never read as a date. Ten digits that
+    /// can be either get the reading that is closer to the current time.
+    ///
+    /// Refused: a numeric date that does not start with the year, a zone abbreviation such as CST
+    /// without an offset, milliseconds, and 6, 8 or more than 10 digits that are not a date.
     #[arg(long, value_name = "TIME", value_parser = SlotDate::parse, group = "schedule")]
     slot: Option<SlotDate>,
     /// Like --slot, with the current time rounded down to a multiple of this period, in UTC. The

@@ -12,7 +12,7 @@ use crate::output::{self, Format};
 /// any record that lies in the future. Exits with 1 if no job matches.
 #[derive(clap::Args)]
 pub struct Slots {
-    /// Show only jobs whose names match, such as 'backup:*'
+    /// Show only jobs whose names match, such as 'backup:*'. An exact name needs no scan
     #[arg(default_value = "*")]
     pattern: String,
 }

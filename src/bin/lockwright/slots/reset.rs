@@ -27,7 +27,7 @@ pub struct ResetSlot {
     /// Maximum time to wait for a running job
     #[arg(short, long, value_name = "DURATION", value_parser = duration::parse, default_value = "10s")]
     wait: Duration,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation. Required if stdin is not a terminal
     #[arg(long)]
     yes: bool,
 }
