@@ -1,8 +1,8 @@
 //! The task that connects, checks the server's health, and reconnects.
 //!
-//! The check is a `HELLO`, at least every [`HEALTH_CHECK_INTERVAL`]. It notices a demotion, and keeps
-//! proxies from closing an idle connection. A full Redis 8.8 refuses `SUBSCRIBE`, so the client then
-//! connects without notifications, and tries again every [`RESUBSCRIBE_INTERVAL`].
+//! The check is a `HELLO`, at least every [`HEALTH_CHECK_INTERVAL`]. It notices a demotion, and
+//! keeps proxies from closing an idle connection. A full Redis 8.8 refuses `SUBSCRIBE`, so the
+//! client then connects without notifications, and tries again every [`RESUBSCRIBE_INTERVAL`].
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
