@@ -89,7 +89,7 @@ pub struct Connection {
     state: watch::Receiver<State>,
     generation: Arc<AtomicU64>,
     probe_requested: Arc<Notify>,
-    has_renewed: Arc<AtomicBool>,
+    renewed: Arc<Notify>,
     history: Arc<ConnectionHistory>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
@@ -120,7 +120,7 @@ impl Connection {
         };
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let probe_requested = Arc::new(Notify::new());
-        let has_renewed = Arc::<AtomicBool>::default();
+        let renewed = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
         let history = Arc::new(match channel {
             Some(_) => ConnectionHistory::default(),
@@ -136,7 +136,7 @@ impl Connection {
             state: sender,
             generation: generation.clone(),
             probe_requested: probe_requested.clone(),
-            has_renewed: has_renewed.clone(),
+            renewed: renewed.clone(),
         };
         let close_signal = config.close_signal.clone();
         Self {
@@ -144,7 +144,7 @@ impl Connection {
             state,
             generation,
             probe_requested,
-            has_renewed,
+            renewed,
             history,
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
@@ -266,9 +266,9 @@ impl Connection {
         self.probe_requested.notify_one();
     }
 
-    /// Saves the next periodic health check: only a live primary grants a renewal.
+    /// Postpones the periodic health check: only a live primary grants a renewal.
     pub fn on_renewed(&self) {
-        self.has_renewed.store(true, SeqCst);
+        self.renewed.notify_one();
     }
 
     pub fn is_connected(&self) -> bool {

@@ -37,7 +37,7 @@ pub(super) struct Supervisor {
     pub state: watch::Sender<State>,
     pub generation: Arc<AtomicU64>,
     pub probe_requested: Arc<Notify>,
-    pub has_renewed: Arc<AtomicBool>,
+    pub renewed: Arc<Notify>,
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
     /// That of the latest socket.
@@ -201,9 +201,11 @@ impl Supervisor {
         let initial_round_trip = raw.round_trip_time();
         config.policy.observe_round_trip(initial_round_trip);
         loop {
-            let probe = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
-            if self.has_renewed.swap(false, SeqCst) && probe.is_err() {
-                continue;
+            tokio::select! {
+                biased;
+                () = self.probe_requested.notified() => {}
+                () = self.renewed.notified() => continue,
+                () = sleep(HEALTH_CHECK_INTERVAL) => {}
             }
             let sent_at = Instant::now();
             let mut hello = pin!(raw.send(HELLO));

@@ -138,25 +138,27 @@ async fn health_check_detects_a_demoted_server() {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn renewal_replaces_one_periodic_health_check() {
+async fn renewals_postpone_the_periodic_health_check() {
     let server = Server::start();
     let mut client = TestClient::open(&server.url(), "a");
     client.wait_for_connection().await;
     let held = [request("x", "a:1")];
     client.acquire(&held[0]).await;
-    let replies = client.backend.renew_batch(&held).await;
-    assert!(matches!(replies[..], [Ok(Reply::Granted(_))]));
     let before = server.command_calls(&["hello"]);
     let checks = || server.command_calls(&["hello"]) - before;
-    let skip_interval = async || {
+    let skip = async |seconds| {
         tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(15)).await;
+        tokio::time::advance(Duration::from_secs(seconds)).await;
         tokio::time::resume();
-        client.backend.inspect("x").await.unwrap();
     };
 
-    skip_interval().await;
+    for _ in 0..20 {
+        skip(1).await;
+        let replies = client.backend.renew_batch(&held).await;
+        assert!(matches!(replies[..], [Ok(Reply::Granted(_))]));
+    }
     assert_eq!(checks(), 0);
-    skip_interval().await;
+    tokio::task::yield_now().await;
+    skip(15).await;
     eventually("a health check", || checks() > 0).await;
 }
