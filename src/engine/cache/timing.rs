@@ -15,6 +15,7 @@ use crate::protocol::timing::{DEFAULT_LEASE, RECHECK_INTERVAL, WATCHDOG_INTERVAL
 /// Only this has to change to make that shorter, along with the figure in the manual. Clients need
 /// not agree on it. It is renewed after each third, so half the lease doubles the commands of an idle
 /// client, and halves the stall or the response time that a cache rides out without a revalidation.
+/// On a slow backend, a [replacement](super::volume) has the client's lease instead.
 pub const LEASE: Duration = Duration::from_secs(6);
 
 /// How long caches use ordinary holds after the backend has refused a volume lease.
