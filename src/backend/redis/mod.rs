@@ -324,14 +324,7 @@ impl Backend for RedisBackend {
         }
         let command = LockCommand::Apply(Operation::Renew);
         match self.batcher.call_separately(command, requests).await {
-            Ok(replies) => {
-                if let Router::Single(connection) = &*self.router
-                    && replies.iter().any(|reply| matches!(reply, Ok(Reply::Granted(_))))
-                {
-                    connection.on_renewed();
-                }
-                replies
-            }
+            Ok(replies) => replies,
             // One denied key, or a sharding proxy, fails the whole batch. Renew individually.
             Err(BackendError::Permanent(_)) if requests.len() > 1 => {
                 let renew = |request| self.run(command, slice::from_ref(request));

@@ -89,7 +89,6 @@ pub struct Connection {
     state: watch::Receiver<State>,
     generation: Arc<AtomicU64>,
     probe_requested: Arc<Notify>,
-    renewed: Arc<Notify>,
     history: Arc<ConnectionHistory>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
@@ -120,7 +119,6 @@ impl Connection {
         };
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let probe_requested = Arc::new(Notify::new());
-        let renewed = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
         let history = Arc::new(match channel {
             Some(_) => ConnectionHistory::default(),
@@ -136,7 +134,6 @@ impl Connection {
             state: sender,
             generation: generation.clone(),
             probe_requested: probe_requested.clone(),
-            renewed: renewed.clone(),
         };
         let close_signal = config.close_signal.clone();
         Self {
@@ -144,7 +141,6 @@ impl Connection {
             state,
             generation,
             probe_requested,
-            renewed,
             history,
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
@@ -264,11 +260,6 @@ impl Connection {
     /// Triggers a health check.
     pub fn probe(&self) {
         self.probe_requested.notify_one();
-    }
-
-    /// Postpones the periodic health check: only a live primary grants a renewal.
-    pub fn on_renewed(&self) {
-        self.renewed.notify_one();
     }
 
     pub fn is_connected(&self) -> bool {

@@ -26,7 +26,7 @@ use crate::backend::redis::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
 
-/// How often the server's role is checked, unless a probe comes first or a renewal has shown it.
+/// How often the server's role is checked, unless a probe comes first.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// How often to retry a subscription that a full server has refused.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -37,7 +37,6 @@ pub(super) struct Supervisor {
     pub state: watch::Sender<State>,
     pub generation: Arc<AtomicU64>,
     pub probe_requested: Arc<Notify>,
-    pub renewed: Arc<Notify>,
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
     /// That of the latest socket.
@@ -201,12 +200,7 @@ impl Supervisor {
         let initial_round_trip = raw.round_trip_time();
         config.policy.observe_round_trip(initial_round_trip);
         loop {
-            tokio::select! {
-                biased;
-                () = self.probe_requested.notified() => {}
-                () = self.renewed.notified() => continue,
-                () = sleep(HEALTH_CHECK_INTERVAL) => {}
-            }
+            let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
             let sent_at = Instant::now();
             let mut hello = pin!(raw.send(HELLO));
             let Some(reply) = raw.while_responsive(hello.as_mut()).await else {

@@ -135,30 +135,3 @@ async fn health_check_detects_a_demoted_server() {
     admin.ok(&["REPLICAOF", "NO", "ONE"]);
     assert!(retry(inspect).await.is_ok());
 }
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn renewals_postpone_the_periodic_health_check() {
-    let server = Server::start();
-    let mut client = TestClient::open(&server.url(), "a");
-    client.wait_for_connection().await;
-    let held = [request("x", "a:1")];
-    client.acquire(&held[0]).await;
-    let before = server.command_calls(&["hello"]);
-    let checks = || server.command_calls(&["hello"]) - before;
-    let skip = async |seconds| {
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(seconds)).await;
-        tokio::time::resume();
-    };
-
-    for _ in 0..20 {
-        skip(1).await;
-        let replies = client.backend.renew_batch(&held).await;
-        assert!(matches!(replies[..], [Ok(Reply::Granted(_))]));
-    }
-    assert_eq!(checks(), 0);
-    tokio::task::yield_now().await;
-    skip(15).await;
-    eventually("a health check", || checks() > 0).await;
-}
