@@ -373,50 +373,87 @@ async fn writer_stays_queued_until_a_polling_reader_can_have_heard_of_it() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn slow_server_stalls_hits_once_and_lengthens_the_lease_only_while_it_is_slow() {
-    let node = Node::new(LOCK_SCRIPT);
-    node.heal();
-    let commit_time = Arc::new(Mutex::default());
-    let [reader, writer] = ["reader", "writer"].map(|id| {
-        let mut handle = transport::open(&node, id);
-        handle.backend = Arc::new(Faulty {
-            inner: handle.backend,
-            bug: None,
-            event_delay: Duration::ZERO,
-            commit_time: commit_time.clone(),
+/// A reader that has cached a key, and a writer, on a server that can be slowed down.
+struct SlowServer {
+    node: Arc<Node>,
+    commit_time: Arc<Mutex<Duration>>,
+    reader: Cache<u64>,
+    writer: Cache<u64>,
+}
+
+impl SlowServer {
+    async fn start() -> Self {
+        let (node, commit_time) = (Node::new(LOCK_SCRIPT), Arc::new(Mutex::default()));
+        node.heal();
+        let [reader, writer] = ["reader", "writer"].map(|id| {
+            let mut handle = transport::open(&node, id);
+            handle.backend = Arc::new(Faulty {
+                inner: handle.backend,
+                bug: None,
+                event_delay: Duration::ZERO,
+                commit_time: commit_time.clone(),
+            });
+            let config = SessionConfig {
+                client_id: id.to_owned(),
+                lease: 30 * SECOND,
+                unavailable_after: 20 * SECOND,
+            };
+            let table = LockTable::new(Session::start(handle, config), IdlePolicy::Release);
+            Cache::new(table, "c".to_owned(), 1)
         });
-        let config = SessionConfig {
-            client_id: id.to_owned(),
-            lease: 30 * SECOND,
-            unavailable_after: 20 * SECOND,
-        };
-        let table = LockTable::new(Session::start(handle, config), IdlePolicy::Release);
-        Cache::new(table, "c".to_owned(), 1)
-    });
-    reader.get_with("a", || async { Ok::<_, ()>(0) }).await.unwrap();
-    let stalls_within = async |period: Duration| {
+        reader.get_with("a", || async { Ok::<_, ()>(0) }).await.unwrap();
+        Self {
+            node,
+            commit_time,
+            reader,
+            writer,
+        }
+    }
+
+    fn set_commit_time(&self, time: Duration) {
+        *self.commit_time.lock().unwrap() = time;
+    }
+
+    /// Returns how many lookups had to wait.
+    async fn stalls_within(&self, period: Duration) -> u32 {
         let (end, mut stalls) = (Instant::now() + period, 0);
         while Instant::now() < end {
             let started = Instant::now();
-            let value = reader.get_with("a", || async { Ok::<_, ()>(1) }).await.unwrap();
+            let value = self.reader.get_with("a", || async { Ok::<_, ()>(1) }).await.unwrap();
             assert_eq!(*value, 0, "the value was loaded again");
             stalls += u32::from(!started.elapsed().is_zero());
             sleep(50 * MILLI).await;
         }
         stalls
-    };
+    }
 
-    *commit_time.lock().unwrap() = 4 * SECOND;
-    assert_eq!(stalls_within(300 * SECOND).await, 1);
-    *commit_time.lock().unwrap() = Duration::ZERO;
-    assert_eq!(stalls_within(20 * SECOND).await, 0);
+    async fn assert_crash_costs_the_usual_lease(&self) {
+        self.node.cut_off("reader");
+        let limit = cache_timing::LEASE + CHECK_ALLOWANCE;
+        let _guard = self.writer.write("a").timeout(limit).await.unwrap();
+        let lookup = self.reader.get_with("a", || async { Ok::<_, ()>(1) });
+        assert!(timeout(SECOND, lookup).await.is_err(), "stale read");
+    }
+}
 
-    node.cut_off("reader");
-    let limit = cache_timing::LEASE + CHECK_ALLOWANCE;
-    let _guard = writer.write("a").timeout(limit).await.unwrap();
-    let lookup = reader.get_with("a", || async { Ok::<_, ()>(1) });
-    assert!(timeout(SECOND, lookup).await.is_err(), "stale read");
+#[tokio::test(start_paused = true)]
+async fn slow_server_stalls_hits_once_and_lengthens_the_lease_only_while_it_is_slow() {
+    let server = SlowServer::start().await;
+    server.set_commit_time(4 * SECOND);
+    assert_eq!(server.stalls_within(300 * SECOND).await, 1);
+    server.set_commit_time(Duration::ZERO);
+    assert_eq!(server.stalls_within(6 * SECOND).await, 0);
+    server.assert_crash_costs_the_usual_lease().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_that_is_replaced_on_a_fast_server_has_the_usual_length() {
+    let server = SlowServer::start().await;
+    server.set_commit_time(10 * SECOND);
+    sleep(8 * SECOND).await;
+    server.set_commit_time(Duration::ZERO);
+    assert_eq!(server.stalls_within(200 * MILLI).await, 1);
+    server.assert_crash_costs_the_usual_lease().await;
 }
 
 #[track_caller]

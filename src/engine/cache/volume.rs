@@ -130,8 +130,9 @@ impl Volumes {
     fn volume_for(&self, session: &Arc<Session>, lock: &str, lease: CacheLease) -> Option<Volume> {
         let is_beside_lock = |name: &str| session.backend.is_same_shard(name, lock);
         let mut volumes = self.volumes.lock_unpoisoned();
-        let has_ended = volumes.extract_if(.., |volume| volume.is_over()).count() > 0;
-        let known = volumes.iter().find(|it| it.lease == lease && is_beside_lock(&it.name));
+        let fits = |volume: &Volume| volume.lease == lease && is_beside_lock(&volume.name);
+        let has_ended = volumes.extract_if(.., |it| it.is_over() && fits(it)).count() > 0;
+        let known = volumes.iter().find(|it| fits(it));
         if let Some(volume) = known {
             return Some(volume.clone());
         }
@@ -201,10 +202,6 @@ async fn acquire(
     match OwnedTicket::new(session, ticket).attempt().await {
         Ok(Some(hold)) => {
             hold.ticket.move_to_background();
-            // Until this renewal, a crash would delay writers for the longer lease.
-            if hold.ticket.current_lease() < lease {
-                hold.renew(None).await.map_err(|_| Failure::after(Duration::ZERO))?;
-            }
             Ok(Arc::new(hold))
         }
         Err(BackendError::Permanent(_)) => Err(Failure::after(REFUSAL_TIME)),

@@ -131,6 +131,10 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
         }
         Reply::Granted(grant) => {
             ticket.on_renewed(grant, sent_at);
+            // Until the backend has shortened the lease too, a crash would delay writers for longer.
+            if ticket.is_volume() && ticket.current_lease() < grant.lease {
+                session.renewals.schedule_early(ticket);
+            }
             yield_to_waiter(session, ticket);
         }
         _ => ticket.on_not_held(sent_at),

@@ -189,6 +189,10 @@ impl Ticket {
     /// Returns how much of the lease is left when its renewal is due.
     pub(super) fn renewal_threshold(&self, state: &TicketState) -> Duration {
         let lease = self.lease_in(state);
+        if self.is_volume() {
+            // At the usual pace, so that a longer lease does not outlast its cause.
+            return lease - self.usual_lease() / 3;
+        }
         if lease != COVERED_LEASE || self.volume().is_none() {
             return lease * 2 / 3;
         }
