@@ -22,6 +22,7 @@ use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::error::LockError;
+use crate::protocol::volume::CoveredHold;
 use crate::protocol::{Kind, LockInfo, TicketId, TicketTags, generation};
 use crate::sync::MutexExt;
 use crate::telemetry;
@@ -117,13 +118,21 @@ async fn repeat_stems(weak: &Weak<Session>, dropped: &Stems) {
         cache.is_some_and(|(_index, cache)| dropped.includes(cache))
     })
     .await;
-    // A `Cached` has no generation.
+    // A `Cached` has no generation. The keys that have been loaded again by now are fresh.
     repeat_listed(weak, "*", |lock| {
         dropped.includes(&lock.name)
             && !lock.name.starts_with(generation::PREFIX)
-            && lock.holders.iter().any(|it| TicketId::parse(&it.ticket).is_for_cache())
+            && lock.holders.iter().any(|it| may_be_single_value(&lock.name, &it.ticket))
     })
     .await;
+}
+
+/// Only a covered hold tells which kind of cache it belongs to.
+fn may_be_single_value(lock: &str, ticket: &str) -> bool {
+    match CoveredHold::parse(lock, ticket) {
+        Some(hold) => hold.cache == lock,
+        None => TicketId::parse(ticket).is_for_cache(),
+    }
 }
 
 async fn repeat_listed(weak: &Weak<Session>, pattern: &str, filter: impl Fn(&LockInfo) -> bool) {
