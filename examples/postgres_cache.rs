@@ -44,6 +44,8 @@ impl Pool {
         for _ in 0..POOL_SIZE {
             let (connection, driver) = tokio_postgres::connect(url, NoTls).await?;
             tokio::spawn(driver);
+            // A write that is blocked in the database would otherwise keep its key locked.
+            connection.batch_execute("SET statement_timeout = '10s'").await?;
             connections.push(Mutex::new(connection));
         }
         Ok(Self(connections.into()))
@@ -80,7 +82,7 @@ impl Shop {
         Ok(*self.prices.get_with(&id.to_string(), load).await?)
     }
 
-    /// Invalidates the price in every process.
+    /// Invalidates the price in every process. After `Interrupted`, the change may be committed.
     pub async fn raise_price(&self, id: i32, cents: i32) -> Result<()> {
         let pool = self.pool.clone();
         let update = async move |_| {
