@@ -178,7 +178,10 @@ pub async fn promote(mut admin: Admin) {
         loop {
             sleep(100 * MILLI).await;
             let status: Row = admin.get("SHOW REPLICA STATUS").await;
-            let state: String = status.get(column).expect(column);
+            // MariaDB reports NULL while the thread is between two stages.
+            let Some(state) = status.get::<Option<String>, _>(column).expect(column) else {
+                continue;
+            };
             assert!(!state.is_empty(), "replication has failed: {status:?}");
             if state.contains("has read all relay log") {
                 break;
