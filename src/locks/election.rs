@@ -172,7 +172,7 @@ impl Election {
 
     /// Waits until the leader differs from `seen`, and returns the new one, or `None` between terms.
     ///
-    /// This polls twice a second, so it can skip a shorter term.
+    /// This polls, so it can skip a term of under a second.
     ///
     /// # Errors
     ///

@@ -96,7 +96,7 @@ impl Lock {
     /// Smaller requests do not overtake a larger one in the queue. Acquiring fails with
     /// [`LockError::Refused`](crate::LockError::Refused) if `permits` is out of range or the lock is not a semaphore.
     /// A weight above the declared or the [current size](Self::resize) is refused, even while it waits,
-    /// unless the semaphore is paused.
+    /// unless the semaphore is paused. A weight above one disables local handoff.
     ///
     /// # Examples
     ///
@@ -148,8 +148,7 @@ impl Lock {
         self
     }
 
-    /// Reports the number of waiters ahead in the queue, on joining it and then periodically
-    /// (normally every 1.5 s).
+    /// Reports the number of waiters ahead in the queue, on joining it and then every few seconds.
     ///
     /// Holders are not counted. `callback` must not block. This disables local handoff.
     ///

@@ -1,7 +1,8 @@
 //! The `lockwright` command-line tool. It uses the library's public API and `cli_support`.
 //!
 //! Each subcommand is a module with its arguments and an `execute` function that returns the exit
-//! code. Doc comments on the argument types are the `--help` text. `docs/cli.md` is the reference.
+//! code. Doc comments on the argument types are the `--help` text, and the reference for
+//! options. `docs/cli.md` has the rest.
 
 #![cfg_attr(
     not(any(target_os = "linux", target_os = "android")),

@@ -20,7 +20,7 @@ use crate::runtime::with_timers;
 ///
 /// The cache holds the read lock until a writer waits for it. A writer therefore needs one more
 /// round trip, and must use `lock` or `try_lock_for`, because `try_lock` finds the lock held. Await
-/// [`Client::close`](crate::Client::close) before exiting, or the next writer waits for the lease.
+/// [`Client::close`](crate::Client::close) before exiting, or the next writer may wait as after a crash.
 ///
 /// # Examples
 ///
