@@ -75,14 +75,21 @@ async fn relaxed_waiters_keep_their_positions() -> Result {
     sleep(3 * SECOND).await;
 
     // The second client's recheck gives the first 5 s to respond.
+    let queue = || {
+        server
+            .connection()
+            .ok(&["LRANGE", "lockwright:{last}:queue", "0", "-1"])
+            .strings()
+    };
     tokio::spawn(client.lock("last").lock());
-    eventually("the last waiter", || enqueued() == 701).await;
+    eventually("the last waiter", || queue().len() == 1).await;
     tokio::spawn(connect(cluster.url()).await.lock("last").lock());
-    let before = server.script_calls();
+    eventually("the second client", || queue().len() == 2).await;
+    let (before, order) = (server.script_calls(), queue());
     sleep(11 * SECOND).await;
     let calls = server.script_calls() - before;
     assert!(calls < 2 * 700, "{calls} calls");
-    assert_eq!(enqueued(), 702, "a live waiter was evicted");
+    assert_eq!(queue(), order, "a live waiter was evicted");
 
     // No event announces an expiry, so a short wait has to recheck before its deadline.
     holder.lock("kept").await?.keep_for(SECOND).await?;
@@ -92,14 +99,11 @@ async fn relaxed_waiters_keep_their_positions() -> Result {
     let kept_at = Instant::now();
     holder.lock("inherited").await?.keep_for(2 * SECOND).await?;
     let lock = client.lock("inherited");
-    let ((), inherited) = tokio::join!(
-           biased;
-           async {
-    let is_cancelled = timeout(300 * MILLI, lock.lock()).await.is_err();
-    assert!(is_cancelled || kept_at.elapsed() >= 2 * SECOND);
-    },
-           lock.try_lock_for(8 * SECOND),
-       );
+    let cancelled_wait = async {
+        let is_cancelled = timeout(300 * MILLI, lock.lock()).await.is_err();
+        assert!(is_cancelled || kept_at.elapsed() >= 2 * SECOND);
+    };
+    let ((), inherited) = tokio::join!(biased; cancelled_wait, lock.try_lock_for(8 * SECOND));
     assert!(inherited?.is_some());
     Ok(())
 }
