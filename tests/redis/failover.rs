@@ -105,7 +105,7 @@ async fn assert_fresh_after_a_long_partition(later_writes: usize) -> Result {
         reader.cache::<u64>("shop:prices", 10),
         reader.cache::<u64>("stock", 10),
     );
-    let offer = reader.cached::<u64>("home:offer");
+    let offer = reader.rw_lock("home:offer").cached::<u64>();
     let price = Arc::new(AtomicU64::new(100));
     let load = || {
         let price = price.clone();
@@ -114,7 +114,7 @@ async fn assert_fresh_after_a_long_partition(later_writes: usize) -> Result {
 
     let guard = writer.cache::<u64>("shop:prices", 10).write("boots").await?;
     guard.unlock().await?;
-    writer.cached::<u64>("home:offer").write().await?.unlock().await?;
+    writer.rw_lock("home:offer").write().await?.unlock().await?;
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(11 * 60)).await;
     tokio::time::resume();
