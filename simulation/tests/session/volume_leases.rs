@@ -341,27 +341,35 @@ async fn write_of_many_cached_keys_waits_for_them_together() {
     assert!(times[1] < 10 * times[0], "{times:?}");
 }
 
+fn reader_and_writer(
+    node: &Arc<Node>,
+    event_delay: Duration,
+    commit_time: &Arc<Mutex<Duration>>,
+) -> [Cache<u64>; 2] {
+    ["reader", "writer"].map(|id| {
+        let mut handle = transport::open(node, id);
+        handle.backend = Arc::new(Faulty {
+            inner: handle.backend,
+            bug: None,
+            event_delay,
+            commit_time: commit_time.clone(),
+        });
+        let config = SessionConfig {
+            client_id: id.to_owned(),
+            lease: 30 * SECOND,
+            unavailable_after: 20 * SECOND,
+        };
+        let table = LockTable::new(Session::start(handle, config), IdlePolicy::Release);
+        Cache::new(table, "c".to_owned(), 1)
+    })
+}
+
 /// Behind a PostgreSQL pooler, a holder asks once a second whether a writer is queued just then.
 #[tokio::test(start_paused = true)]
 async fn writer_stays_queued_until_a_polling_reader_can_have_heard_of_it() {
     let node = Node::new(LOCK_SCRIPT);
     node.heal();
-    let [reader, writer] = ["reader", "writer"].map(|id| {
-        let mut handle = transport::open(&node, id);
-        handle.backend = Arc::new(Faulty {
-            inner: handle.backend,
-            bug: None,
-            event_delay: SECOND,
-            commit_time: Arc::default(),
-        });
-        let config = SessionConfig {
-            client_id: id.to_owned(),
-            lease: 30 * SECOND,
-            unavailable_after: 3 * SECOND,
-        };
-        let table = LockTable::new(Session::start(handle, config), IdlePolicy::Release);
-        Cache::new(table, "c".to_owned(), 1)
-    });
+    let [reader, writer] = reader_and_writer(&node, SECOND, &Arc::default());
     reader.get_with("a", || async { Ok::<_, ()>(0) }).await.unwrap();
     let observer = transport::open(&node, "observer").backend;
     node.cut_off("reader");
@@ -385,22 +393,7 @@ impl SlowServer {
     async fn start() -> Self {
         let (node, commit_time) = (Node::new(LOCK_SCRIPT), Arc::new(Mutex::default()));
         node.heal();
-        let [reader, writer] = ["reader", "writer"].map(|id| {
-            let mut handle = transport::open(&node, id);
-            handle.backend = Arc::new(Faulty {
-                inner: handle.backend,
-                bug: None,
-                event_delay: Duration::ZERO,
-                commit_time: commit_time.clone(),
-            });
-            let config = SessionConfig {
-                client_id: id.to_owned(),
-                lease: 30 * SECOND,
-                unavailable_after: 20 * SECOND,
-            };
-            let table = LockTable::new(Session::start(handle, config), IdlePolicy::Release);
-            Cache::new(table, "c".to_owned(), 1)
-        });
+        let [reader, writer] = reader_and_writer(&node, Duration::ZERO, &commit_time);
         reader.get_with("a", || async { Ok::<_, ()>(0) }).await.unwrap();
         Self {
             node,
