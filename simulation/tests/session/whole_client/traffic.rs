@@ -24,6 +24,7 @@ const HOT: &str = KEYS[1];
 const SLOW_LOAD: Duration = Duration::from_millis(4900);
 
 /// The work of one program.
+#[derive(Clone, Copy)]
 struct Traffic {
     /// The clients that run it.
     clients: usize,
@@ -65,8 +66,8 @@ pub fn healthy() -> Program {
     }
     program.tasks = [traffic.readers(), traffic.writers()].concat();
     match fastrand::u8(..4) {
-        0 => program.tasks.extend(traffic.jobs()),
-        1 => program.tasks.extend(traffic.lookups_within_writes()),
+        0 => program.tasks.extend(traffic.within_lock().jobs()),
+        1 => program.tasks.extend(traffic.within_lock().lookups_within_writes()),
         _ if one_in(6) => program.tasks.push(traffic.failing_lookups()),
         _ => {}
     }
@@ -232,6 +233,16 @@ impl Traffic {
     fn lookup_bound(&self) -> Duration {
         let writes = self.writers * (self.wait_for_loads() + self.write);
         writes + 2 * (self.load + self.slack) + self.lookup_delay
+    }
+
+    /// Within a lock that others wait for, a lookup starts its own load beside any slow one. So it may
+    /// share the second load for a while, and then still need the time of a third.
+    fn within_lock(&self) -> Self {
+        let mut traffic = *self;
+        if self.load > SLOW_LOAD {
+            traffic.lookup_delay += SLOW_LOAD;
+        }
+        traffic
     }
 
     fn lookup(&self) -> Step {
