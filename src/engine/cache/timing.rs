@@ -34,8 +34,9 @@ pub const REVOKE_INTERVAL: Duration = Duration::from_secs(1);
 /// and admitted new readers.
 pub const MAX_REVOKE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A writer steps aside for a cache that has neither released nor answered for this long.
-pub const SILENCE: Duration = POLL_INTERVAL.saturating_mul(2);
+/// A writer steps aside for a cache that has neither released nor answered for this long. A live
+/// cache can need a round trip and a half, so this allows for one that is 300 ms away.
+pub const SILENCE: Duration = Duration::from_millis(550);
 
 /// A load answers writers until it has run for this long. After that it may be hung.
 pub const SLOW_LOAD: Duration = Duration::from_secs(5);

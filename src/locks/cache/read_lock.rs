@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use smallvec::smallvec;
 use tokio::time::{Instant, sleep};
 
@@ -51,7 +52,7 @@ impl<T> ReadLock<'_, T> {
         let mut queued: Option<Guard> = None;
         loop {
             let generation = self.generation().await;
-            if let Covered::Granted(hold) = self.try_covered().await {
+            if let Covered::Granted(hold) = self.try_covered_beside(queued.as_ref()).await {
                 // An owner's new hold would otherwise join this one, and be released.
                 drop(queued);
                 return Ok(self.protect(self.guard(hold), generation));
@@ -164,6 +165,23 @@ impl<T> ReadLock<'_, T> {
         };
         let role = |volume| self.core.ended.entry_role(volume);
         self.core.volumes.try_read(session, read, role).await
+    }
+
+    /// Like [`try_covered`](Self::try_covered), but ends as soon as a writer waits for `queued`. Only
+    /// a load answers that writer, which would otherwise take a distant client for dead.
+    async fn try_covered_beside(&self, queued: Option<&Guard>) -> Covered {
+        let ticket = queued.map(|guard| guard.parts[0].view().ticket());
+        let wanted = OptionFuture::from(ticket.as_ref().map(|ticket| ticket.wanted()));
+        let covered = tokio::select! {
+            biased;
+            Some(()) = wanted => Covered::Busy,
+            covered = self.try_covered() => covered,
+        };
+        // The writer's message is missed if it overtakes the grant.
+        if let (Covered::Busy, Some(ticket)) = (&covered, &ticket) {
+            ticket.on_contended();
+        }
+        covered
     }
 
     /// Returns the lock for a hold that no volume lease covers.

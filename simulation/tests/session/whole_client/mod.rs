@@ -89,6 +89,16 @@ fn programs_are_safe_and_make_progress() {
 }
 
 #[test]
+fn writer_waits_for_one_load_of_a_distant_cache() {
+    for seed in seeds(30) {
+        fastrand::seed(seed);
+        if let Err(Violation { property, detail }) = run(seed, &traffic::distant_reader()) {
+            panic!("LOCKWRIGHT_SEED={seed} violates {property:?} {detail}");
+        }
+    }
+}
+
+#[test]
 fn a_seed_replays_exactly() {
     for seed in 0..100 {
         let fingerprint = || run(seed, &generate(seed)).map_err(|it| it.property);

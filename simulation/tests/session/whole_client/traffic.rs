@@ -187,6 +187,30 @@ pub fn cycle() -> Program {
     program
 }
 
+/// A distant cache is granted its read lock between two writes, when the next writer already waits.
+pub fn distant_reader() -> Program {
+    let mut program = Program::new(Mode::Healthy, LEASE, Vec::new());
+    let traffic = Traffic {
+        load: 2500 * MILLI,
+        write: SECOND,
+        writers: 1,
+        slack: 2 * SECOND,
+        ..Traffic::new(&mut program, CLIENTS)
+    };
+    program.round_trips = [pick(&[0, 300]), 300, 0].map(|millis| millis * MILLI);
+    let write = LockStep::new(HOT, Kind::Write, Style::ToCompletion);
+    let write = lock(write, traffic.write_bound(), vec![sleep(traffic.write)]);
+    let writes = Step::new(Action::Repeat(5), [sleep(up_to(400 * MILLI)), write]);
+    let (count, period) = (100, 200 * MILLI);
+    let lookups = || Step::new(Action::Arrivals { count, period }, [traffic.lookup()]);
+    let tasks = [writes, lookups(), lookups()].into_iter().enumerate();
+    program.tasks.extend(tasks.map(|(client, step)| Task {
+        client,
+        steps: vec![step],
+    }));
+    program
+}
+
 impl Traffic {
     fn new(program: &mut Program, clients: usize) -> Self {
         if one_in(3) {

@@ -16,7 +16,7 @@
 //! | Aside | No awaited hold, or an error | Queues |
 //! | Aside | An awaited hold, after [`REMINDER_INTERVAL`] | Queues, which repeats the message to the holders |
 //!
-//! With the default lease, a dead reader therefore delays a lookup by 0.4 s, or up to 0.8 s if it dies
+//! With the default lease, a dead reader therefore delays a lookup by 0.6 s, or about 0.8 s if it dies
 //! while it answers, plus a few round trips. It delays a write until its volume lease has ended, at
 //! most 6 s, and the next listing. Where holds have no volume lease, it delays a write for the
 //! client's lease. A live load is waited for in the queue, unless it has run for 5 s.
@@ -175,7 +175,7 @@ impl Blocked {
     /// Returns whether the head of the queue has only just asked the holders to release.
     pub fn is_new(&self, now: Instant) -> bool {
         let Waiter { ticket, since, .. } = &self.waiter;
-        self.waiter.is_head && now - *since < SILENCE && ticket.is_waiting()
+        self.waiter.is_head && now - *since < 2 * POLL_INTERVAL && ticket.is_waiting()
     }
 
     /// Records that a listing was requested. Its result schedules the next one.
