@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::config::{Address, ServerConfig};
 use super::connection::{Connection, ConnectionEvent, Listener, not_connected};
+use super::error::SLOT_NOT_SERVED;
 use super::keys::hash_slot;
 use super::scripts::{Route, ScriptCall};
 use crate::protocol::{BackendError, Cause, Result, Strings};
@@ -119,9 +120,22 @@ impl Cluster {
         node.map_err(|error| self.on_error(error))
     }
 
+    /// Like [`connection_for`](Self::connection_for), for a command that names `key`.
+    ///
+    /// fred does not say which request a node has refused, so none is sent until the map is fresh.
+    /// Otherwise a retry could close each new socket before the query for the map is answered.
+    fn node_for_request(&self, key: &str) -> Result<Arc<Connection>> {
+        let node = self.connection_for(key)?;
+        if node.has_refused_slot() {
+            let refusal = BackendError::transient(SLOT_NOT_SERVED).at(node.address());
+            return Err(self.on_error(refusal));
+        }
+        Ok(node)
+    }
+
     /// Sends a command that reads only `key`, to the node that has the key.
     pub async fn read(&self, key: &str, command: &[&str]) -> Result<Vec<String>> {
-        let source = self.connection_for(key)?;
+        let source = self.node_for_request(key)?;
         let result = match source.send(command).await {
             Err(error) => {
                 let _permit = self.redirected_reads.acquire().await;
@@ -134,7 +148,7 @@ impl Cluster {
 
     /// Runs a script on the primary for its keys, which must all be in the same slot.
     pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
-        let node = self.connection_for(call.first_key())?;
+        let node = self.node_for_request(call.first_key())?;
         let mut result = node.eval(call).await;
         if call.route == Route::FollowFirstKey
             && let Err(error) = &result
@@ -226,7 +240,7 @@ impl SlotMap {
         let slot = hash_slot(key);
         if self.unassigned.iter().any(|slots| slots.contains(&slot)) {
             return Err(BackendError::transient(format!(
-                "CLUSTERDOWN Hash slot not served: {slot} (see `redis-cli --cluster check`)"
+                "{SLOT_NOT_SERVED}: {slot} (see `redis-cli --cluster check`)"
             )));
         }
         self.primary_for_slot(slot)
@@ -281,6 +295,7 @@ impl Refresher {
         match fetched {
             Ok(assignments) => {
                 map.unassigned = unassigned_slots(&assignments);
+                map.nodes.values().for_each(|node| node.forget_refused_slot());
                 let ranges =
                     assignments.into_iter().map(|it| (*it.slots.end(), it.primary)).collect();
                 let former_ranges = std::mem::replace(&mut map.ranges, ranges);

@@ -15,6 +15,8 @@ pub const UNSUPPORTED_VERSION: &str = "the server is older than Redis 6.0.6 or d
 
 /// How a cluster node refuses all keys, for example without a majority of the primaries.
 pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
+/// How a cluster node refuses a key in a slot that has no primary.
+pub const SLOT_NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 
 /// Error codes for conditions that end by themselves, or with a reconnect.
 const TRANSIENT_CODES: &[&str] = &[

@@ -89,6 +89,7 @@ pub struct Connection {
     state: watch::Receiver<State>,
     generation: Arc<AtomicU64>,
     probe_requested: Arc<Notify>,
+    has_refused_slot: Arc<AtomicBool>,
     history: Arc<ConnectionHistory>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
@@ -120,6 +121,7 @@ impl Connection {
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let probe_requested = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
+        let has_refused_slot = Arc::<AtomicBool>::default();
         let history = Arc::new(match channel {
             Some(_) => ConnectionHistory::default(),
             None => ConnectionHistory::already_connected(),
@@ -129,6 +131,7 @@ impl Connection {
             loading: Mutex::new(loading),
             address: Mutex::default(),
             is_cluster_down: AtomicBool::new(false),
+            has_refused_slot: has_refused_slot.clone(),
             channel,
             listener,
             state: sender,
@@ -141,6 +144,7 @@ impl Connection {
             state,
             generation,
             probe_requested,
+            has_refused_slot,
             history,
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
@@ -269,6 +273,16 @@ impl Connection {
     /// Returns whether the first attempt to connect is still in progress.
     pub fn is_starting(&self) -> bool {
         matches!(&*self.state.borrow(), Err(error) if *error.cause() == Cause::NotConnectedYet)
+    }
+
+    /// Returns whether a request for an unassigned slot has cost a socket, since the last call of
+    /// [`forget_refused_slot`](Self::forget_refused_slot).
+    pub fn has_refused_slot(&self) -> bool {
+        self.has_refused_slot.load(SeqCst)
+    }
+
+    pub fn forget_refused_slot(&self) {
+        self.has_refused_slot.store(false, SeqCst);
     }
 
     /// Returns a number that changes whenever the subscriptions made with `send` are lost.

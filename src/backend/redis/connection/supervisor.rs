@@ -18,7 +18,7 @@ use crate::backend::history::ConnectionHistory;
 use crate::backend::redis::cluster_state;
 use crate::backend::redis::config::{Address, Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
-use crate::backend::redis::error::CLUSTER_DOWN;
+use crate::backend::redis::error::{CLUSTER_DOWN, SLOT_NOT_SERVED};
 use crate::backend::redis::handshake::{self, HELLO, Loading};
 use crate::backend::redis::raw_connection::RawConnection;
 use crate::backend::redis::reauthenticate::keep_authenticated;
@@ -43,6 +43,7 @@ pub(super) struct Supervisor {
     pub address: Mutex<Option<Address>>,
     /// Whether the server is a cluster node that has refused all keys, and not recovered since.
     pub is_cluster_down: AtomicBool,
+    pub has_refused_slot: Arc<AtomicBool>,
 }
 
 impl Supervisor {
@@ -149,6 +150,7 @@ impl Supervisor {
         };
         let refusal = socket.raw.refusal().or(established.subscription.refusal());
         self.is_cluster_down.store(refusal == Some(CLUSTER_DOWN), SeqCst);
+        self.has_refused_slot.fetch_or(refusal == Some(SLOT_NOT_SERVED), SeqCst);
         refusal.map_or(error, BackendError::transient)
     }
 
