@@ -42,6 +42,10 @@ local function waiter_timeout(waiter)
   return waiter.lease:find('^0') and math.min(HANDOFF_LEASE, math.floor(waiter.lease / 3)) or HANDOFF_LEASE
 end
 
+local function liveness_lease_of(waiter)
+  return { ticket = waiter.ticket, permits = '0', limit = ALL_PERMITS, owner = '' }
+end
+
 -- Returns the number of waiters ahead of an entry, or false if it is not queued. LPOS scans the
 -- queue, so a large batch reads it once into an index instead.
 local function queue_position(lock, entry)
@@ -77,7 +81,7 @@ end
 -- queue_position. Even a ticket's first request has to check, as it can arrive after its own retry.
 local function enqueue(lock, request, position)
   position = position or redis.call('RPUSH', lock.queue_key, request.entry) - 1
-  lock.is_drained = false
+  lock.is_drained, lock.queued_tickets = false, nil
   redis.call('PEXPIRE', lock.queue_key, format_int(QUEUE_TTL))
   return position
 end
@@ -88,13 +92,21 @@ local function dequeue(lock, entry)
   lock.is_drained = redis.call('LREM', lock.queue_key, '1', entry) == 1 and has_one_waiter
 end
 
--- Removes a waiter whose entry may have other terms than the current request.
+-- Removes a waiter whose entry may have other terms than the current request. A batch reads the
+-- queue once for all tickets that are not in it, such as holds that another writer has revoked.
 local function dequeue_ticket(lock, ticket)
+  if lock.queued_tickets and not lock.queued_tickets[ticket] then
+    return
+  end
+  local tickets = {}
   for _, entry in ipairs(queue_entries(lock)) do
-    if entry:match('^%S+') == ticket then
+    local queued = entry:match('^%S*')
+    if queued == ticket then
       return dequeue(lock, entry)
     end
+    tickets[queued] = true
   end
+  lock.queued_tickets = tickets
 end
 
 -- Loads `lock.state` without the expired holds, unless an earlier request of the batch has.

@@ -52,7 +52,7 @@ end
 local function write_liveness_lease(lock, request, head)
   local is_own = head.ticket == request.ticket
   local lease = is_own and request.operation == 'wait' and RELAXED_LIVENESS_LEASE or waiter_timeout(head)
-  add_hold(lock, { ticket = head.ticket, permits = '0', limit = ALL_PERMITS, owner = '' }, lease)
+  add_hold(lock, liveness_lease_of(head), lease)
   if not is_own then
     -- If a delayed call left the head behind, its client does not know the ticket and revokes it.
     notify(lock, 'wanted', head.ticket)
@@ -71,6 +71,7 @@ local function wait_in_queue(lock, request, head, head_has_lease)
     write_liveness_lease(lock, request, head)
   end
 
+  -- On every recheck, because a cache that has missed the message has no other reason to release.
   if position == 0 then
     for ticket in pairs(lock.state.holds) do
       notify(lock, 'wanted', ticket)

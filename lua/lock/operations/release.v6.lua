@@ -22,6 +22,12 @@ local function may_be_queued(request, was_in_hash, head)
   return head and (not was_in_hash or head.ticket == request.ticket)
 end
 
+-- Returns whether the head of the queue stays the same without the request's ticket.
+local function keeps_head(lock, request)
+  local is_queue, head = pcall(queue_head, lock)
+  return is_queue and not (head and head.ticket == request.ticket)
+end
+
 -- Keeps the hash from staying for the rest of a long lease that has ended early.
 local function trim_expiry(lock)
   local last_expiry = math.max(lock.now_ms, lock.state.size_expires_at)
@@ -39,7 +45,8 @@ end
 local function release(lock, request)
   local is_plain, is_contended = request.operation == 'free', has_waiters(lock)
   local is_long = not is_plain and tonumber(request.lease) > LONG_LEASE
-  if (is_contended or is_long) and leave_readers(lock, request) then
+  local summary = (is_contended or is_long) and read_summary(lock, request)
+  if summary and leave_readers(lock, summary, request.ticket, kept_ticket(request.ticket)) then
     return 'done'
   end
 
@@ -48,6 +55,9 @@ local function release(lock, request)
   local reply = (was_in_hash or was_kept) and 'done' or 'gone'
   local must_trim = is_long and reply == 'done'
   if not is_contended and not must_trim then
+    return reply
+  elseif summary and reply == 'gone' and keeps_head(lock, request) then
+    dequeue(lock, request.entry)
     return reply
   end
   load_state(lock)
@@ -72,6 +82,15 @@ local function release(lock, request)
 end
 
 local function revoke(lock, request)
+  local summary = read_summary(lock, request)
+  if summary and leave_readers(lock, summary, request.ticket) then
+    notify(lock, 'gone', request.ticket)
+    return 'done'
+  elseif summary and not summary.own and keeps_head(lock, request) then
+    dequeue_ticket(lock, request.ticket)
+    return 'gone'
+  end
+
   local was_in_hash = delete_field(lock, request.ticket)
   if was_in_hash then
     notify(lock, 'gone', request.ticket)

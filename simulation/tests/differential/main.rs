@@ -1,6 +1,7 @@
 //! Sends the same random script calls to two implementations and compares the results.
 
 mod batches;
+mod crowds;
 mod expiry;
 mod partial_writes;
 mod readers;

@@ -1,10 +1,18 @@
-//! The summary of readers must save the scan of the hash, and change nothing else.
+//! The summary of readers must save the scan of the hash, and change nothing but the time at which
+//! expired holds are removed.
+
+use std::collections::BTreeMap;
 
 use fastrand::Rng;
+use simulation::database::{Database, Entry, Message};
 use simulation::server::Server;
 use simulation::{ALL_PERMITS, LOCK_SCRIPT, START_TIME_US, mutate_script, seeds};
 
 use crate::workload::{Call, canonical};
+
+pub const HASH: &str = "ns:{a}";
+pub const QUEUE: &str = "ns:{a}:queue";
+const SUMMARY: &str = "readers:0";
 
 /// Returns the lock script without summaries.
 fn always_scanning() -> String {
@@ -19,7 +27,7 @@ fn call(operation: &str, number: usize, permits: i64) -> Call {
     Call {
         now_us: START_TIME_US,
         is_full: false,
-        keys: vec!["ns:{a}".to_owned(), "ns:{a}:queue".to_owned()],
+        keys: vec![HASH.to_owned(), QUEUE.to_owned()],
         argv: [operation, &ticket, &terms, "0"].map(str::to_owned).into(),
     }
 }
@@ -77,15 +85,13 @@ fn summary_enforces_the_limit_on_holders() {
     assert!(reply("acquire", 20).starts_with("granted"));
 }
 
-/// Runs random calls, most of them reads, on `script` and on the script without summaries.
-fn compare_with_scanning(seed: u64, script: &str) {
+/// Returns random calls of two clients on one lock, most of them reads.
+fn mostly_reads(seed: u64) -> impl Iterator<Item = Call> {
     const RECENT_TICKETS: usize = 40;
     const OPERATIONS: [&str; 6] = ["acquire", "try", "renew", "release", "free", "end"];
-    println!("LOCKWRIGHT_SEED={seed}");
-    let (mut rng, scanning) = (Rng::with_seed(seed), always_scanning());
-    let (mut server, mut reference) = (Server::default(), Server::default());
-    let (mut now_us, mut newest, mut summarized_calls) = (START_TIME_US, 0, 0);
-    for _ in 0..3000 {
+    let mut rng = Rng::with_seed(seed);
+    let (mut now_us, mut newest) = (START_TIME_US, 0);
+    (0..3000).map(move |_| {
         now_us += [1000, 200_000, 4_000_000]
             [usize::from(rng.u8(..3) == 0) + usize::from(rng.u8(..20) == 0)];
         let is_new = rng.u8(..3) == 0;
@@ -97,44 +103,128 @@ fn compare_with_scanning(seed: u64, script: &str) {
                 newest.saturating_sub(rng.usize(..RECENT_TICKETS)),
             ),
         };
-        let permits = if number % 70 == 69 { ALL_PERMITS } else { 1 };
-        let call = Call {
-            now_us,
-            ..call(operation, number, permits)
-        };
-        let reply = call.run(&mut server, script);
-        assert_eq!(
-            reply,
-            call.run(&mut reference, &scanning),
-            "the replies differ: {call:?}"
-        );
-        let messages = [&server, &reference].map(|it| canonical(&it.db.published));
-        assert_eq!(messages[0], messages[1], "the messages differ: {call:?}");
+        let permits = if number % 35 == 34 { ALL_PERMITS } else { 1 };
+        let mut call = call(operation, number, permits);
+        if number % 5 == 4 {
+            call.argv[1] = format!("b:{number}");
+        }
+        Call { now_us, ..call }
+    })
+}
+
+/// The effects of a call, other than on the summary.
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    reply: Vec<String>,
+    messages: Vec<Message>,
+    keys: BTreeMap<String, Entry>,
+}
+
+impl Outcome {
+    fn of(call: &Call, server: &mut Server, script: &str) -> Self {
+        let reply = call.run(server, script);
         let mut keys = server.db.keys.clone();
         for entry in keys.values_mut() {
-            summarized_calls +=
-                entry.fields.extract_if(.., |(field, _)| field == "readers:0").count();
+            entry.fields.retain(|(field, _)| field != SUMMARY);
         }
-        assert_eq!(keys, reference.db.keys, "the keys differ: {call:?}");
+        let messages = canonical(&server.db.published);
+        Self {
+            reply,
+            messages,
+            keys,
+        }
+    }
+}
+
+fn head(db: &Database) -> Option<&str> {
+    db.keys.get(QUEUE)?.items[0].split(' ').next()
+}
+
+fn field<'a>(db: &'a Database, name: &str) -> Option<&'a str> {
+    let mut fields = db.keys.get(HASH)?.fields.iter();
+    fields.find_map(|(field, value)| (field == name).then_some(&**value))
+}
+
+/// A scan starts no liveness lease while that of an evicted head remains. The summary does.
+fn forget_evicted_heads(db: &mut Database) {
+    let head = head(db).unwrap_or_default().to_owned();
+    for entry in db.keys.values_mut() {
+        entry.fields.retain(|(field, value)| {
+            value.split(' ').nth(1) != Some("0") || field == SUMMARY || *field == head
+        });
+    }
+}
+
+/// Returns whether an expired field could keep somebody waiting, or be revived, if `call` left it.
+fn must_sweep(db: &Database, call: &Call) -> bool {
+    let has_expired = |ticket| {
+        let expiry = field(db, ticket).and_then(|it| it.split(' ').next()?.parse::<i64>().ok());
+        expiry.is_some_and(|it| it <= call.now_us / 1000)
+    };
+    let ticket = &*call.argv[1];
+    let is_in_the_way = match &*call.argv[0] {
+        "acquire" | "try" if !call.argv[2].starts_with("1 ") => true,
+        "acquire" | "try" => field(db, ticket).is_none() && head(db).is_some_and(has_expired),
+        _ => head(db).is_some_and(|head| head == ticket || field(db, ticket).is_some()),
+    };
+    is_in_the_way || has_expired(ticket)
+}
+
+/// Runs each random call on one of `scripts`, and from the same state on the script without
+/// summaries. Unless the call must sweep, it may instead act as if no lease had ended.
+pub fn compare_with_scanning(seed: u64, scripts: &[&str]) {
+    println!("LOCKWRIGHT_SEED={seed}");
+    let scanning = always_scanning();
+    let never_sweeping = scanning.replace("elseif hold.expires_at <= lock.now_ms", "elseif false");
+    let (mut server, mut reference) = (Server::default(), Server::default());
+    let (mut summarized_calls, mut postponed_sweeps) = (0, 0);
+    for (call, script) in mostly_reads(seed).zip(scripts.iter().cycle()) {
+        forget_evicted_heads(&mut server.db);
+        let before = server.db.clone();
+        let mut outcome_of = |script| {
+            reference.db = before.clone();
+            for entry in reference.db.keys.values_mut() {
+                entry.fields.retain(|(field, _)| field != SUMMARY);
+            }
+            Outcome::of(&call, &mut reference, script)
+        };
+        let outcome = Outcome::of(&call, &mut server, script);
+        let mut expected = outcome_of(&scanning);
+        if outcome != expected && !must_sweep(&before, &call) {
+            expected = outcome_of(&never_sweeping);
+            postponed_sweeps += 1;
+        }
+        assert_eq!(outcome, expected, "the outcomes differ: {call:?}");
+        summarized_calls += usize::from(field(&server.db, SUMMARY).is_some());
     }
     assert!(
-        summarized_calls > 1000,
-        "only {summarized_calls} calls left a summary"
+        summarized_calls > 1000 && postponed_sweeps > 20,
+        "only {summarized_calls} calls left a summary, and {postponed_sweeps} an expired hold"
     );
 }
 
 #[test]
-fn summary_changes_no_reply_message_or_hold() {
+fn summary_only_postpones_sweeps_that_nobody_waits_for() {
     for seed in seeds(5) {
-        compare_with_scanning(seed, LOCK_SCRIPT);
+        compare_with_scanning(seed, &[LOCK_SCRIPT]);
+    }
+}
+
+fn compare_mutated(original: &str, replacement: &str) {
+    let script = mutate_script(original, replacement);
+    for seed in 0..5 {
+        compare_with_scanning(seed, &[&script]);
     }
 }
 
 #[test]
 #[should_panic(expected = "differ")]
-fn detects_a_summary_that_outlives_a_lease() {
-    let script = mutate_script(" and first_expiry > lock.now_ms", "");
-    for seed in 0..5 {
-        compare_with_scanning(seed, &script);
-    }
+fn detects_a_release_that_leaves_expired_holds_before_a_writer() {
+    compare_mutated("summary.is_overdue and has_waiters(lock)", "false");
+}
+
+#[test]
+#[should_panic(expected = "differ")]
+fn detects_readers_that_wait_for_a_crashed_writer() {
+    compare_mutated("liveness.expires_at <= lock.now_ms", "false");
 }

@@ -7,7 +7,7 @@ use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
 use crate::workload::{self, Coverage, canonical};
-use crate::{partial_writes, reply_types};
+use crate::{crowds, partial_writes, readers, reply_types};
 
 /// Reads a file that `scripts/extract-release` has taken from the git history.
 fn released_file(path: &str) -> String {
@@ -33,6 +33,10 @@ fn v3() -> String {
 
 fn v4() -> String {
     joined("a7b18e9")
+}
+
+fn v5() -> String {
+    joined("76073e4")
 }
 
 /// Returns version 1 with the three rules that later versions have added.
@@ -132,6 +136,44 @@ fn version_4_is_interchangeable() {
 
 #[test]
 #[ignore = "needs the git history"]
+fn version_5_is_interchangeable() {
+    assert_interchangeable(&v5());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn versions_share_the_summary_of_readers() {
+    for released in [v4(), v5()] {
+        for seed in seeds(2) {
+            readers::compare_with_scanning(seed, &[LOCK_SCRIPT, LOCK_SCRIPT, &released]);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn writers_of_every_version_repeat_wanted_and_sweep() {
+    for released in [v1(), joined("e20b9cf"), v3(), v4(), v5()] {
+        crowds::check_writer_among_old_readers(&released);
+    }
+}
+
+#[test]
+#[ignore = "needs the git history"]
+#[should_panic(expected = "fields per request")]
+fn detects_that_version_5_scans_an_old_lock() {
+    crowds::check_cost_of_old_locks(&v5());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+#[should_panic(expected = "fields per reader")]
+fn detects_that_a_write_is_quadratic_in_version_5() {
+    crowds::check_linear(&v5(), crowds::write_beside_dead_readers);
+}
+
+#[test]
+#[ignore = "needs the git history"]
 fn version_3_transfers_and_resizes_alike() {
     assert_transfers_and_resizes_alike(&v3_with_current_rules());
 }
@@ -140,6 +182,12 @@ fn version_3_transfers_and_resizes_alike() {
 #[ignore = "needs the git history"]
 fn version_4_transfers_and_resizes_alike() {
     assert_transfers_and_resizes_alike(&v4());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_5_transfers_and_resizes_alike() {
+    assert_transfers_and_resizes_alike(&v5());
 }
 
 #[test]

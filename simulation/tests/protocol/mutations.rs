@@ -101,7 +101,7 @@ fn script_try_bypasses_the_queue() {
 
 #[test]
 fn script_crashed_head_blocks_the_queue() {
-    let script = mutate_script("add_hold(lock, { ticket = head.ticket,", "--");
+    let script = mutate_script("add_hold(lock, liveness_lease_of(head),", "--");
     assert_detected_from(49_202, &script, None, Scenario::for_seed(49_202));
 }
 
