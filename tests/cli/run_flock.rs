@@ -102,6 +102,7 @@ async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
         "/var/lock/a env web1",
         "./a /usr/bin/env",
         "a.lock env",
+        "a.lock timeout 5",
     ] {
         let outcome = run(&format!("-n {names} -- echo locally")).await?;
         let words = Vec::from_iter(names.split(' '));
@@ -122,7 +123,26 @@ async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
         ("/run/a.lock /tmp -- echo locally", "locally\n"),
         ("--any /run/a.lock env -- echo locally", "locally\n"),
     ] {
-        assert_eq!(run(args).await?.assert_code(0).stdout, output, "{args}");
+        let outcome = run(args).await?;
+        assert_eq!(outcome.assert_code(0).stdout, output, "{args}");
+        assert!(!outcome.stderr.contains("is a program"), "{args}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn name_of_an_ordinary_program_is_locked_with_a_warning() -> Result {
+    let fixture = Fixture::new().await?;
+    for [file, name] in [["db.lock", "test"], ["/jobs/nightly", "sync"]] {
+        let outcome = run(
+            &fixture,
+            &["-q", file, name, "--", "printenv", "LOCKWRIGHT_NAME"],
+        )
+        .await?;
+        assert_eq!(outcome.assert_code(0).stdout, format!("{file}, {name}\n"));
+        let warning = format!("warning: {name:?} is a program");
+        assert!(outcome.stderr.contains(&warning), "{}", outcome.stderr);
     }
     Ok(())
 }

@@ -25,6 +25,18 @@ async fn run_keeps_the_forms_of_flock() -> TestResult {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn second_name_may_be_that_of_a_program() -> TestResult {
+    let server = Server::start();
+    let args = "run db.lock test -- printenv LOCKWRIGHT_NAME";
+    assert_eq!(
+        stdout_of(&mut command(&server, args)).await?,
+        "db.lock, test\n"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn slot_commands_keep_their_flags_and_keys() -> TestResult {
     let server = Server::start();
     let output = async |args| stdout_of(&mut command(&server, args)).await;

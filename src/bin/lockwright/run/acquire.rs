@@ -74,12 +74,12 @@ pub struct LockArgs {
 }
 
 impl LockArgs {
-    /// Fails if the names look like the start of a command. `flock` has no `--any`.
+    /// Fails or warns if the names look like the start of a command. `flock` has no `--any`.
     pub fn check_names(&self) -> Result<()> {
         if self.any {
             Ok(())
         } else {
-            flock::reject_wrapper(&self.names)
+            flock::check_for_wrapper(&self.names)
         }
     }
 
