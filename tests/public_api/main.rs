@@ -1,8 +1,8 @@
 //! Pins the released API: signatures, trait implementations, error variants, JSON keys and
 //! behaviour, but not message wording. A change that needs an edit here is breaking.
 //!
-//! The modules `e20b9cf`, `ada51ee` and `a7b18e9` cover what those releases added. The others cover
-//! a99aae2.
+//! The modules `e20b9cf`, `ada51ee`, `a7b18e9` and `r76073e4` cover what those releases added. The
+//! others cover a99aae2.
 
 /// Checks at compile time that each type satisfies the bounds.
 macro_rules! implements {
@@ -19,6 +19,7 @@ mod client;
 mod e20b9cf;
 mod features;
 mod primitives;
+mod r76073e4;
 mod signatures;
 #[path = "../support/mod.rs"]
 mod support;
