@@ -27,6 +27,8 @@ pub struct Database {
     /// Those among them that used a key which the script had emptied. They fail on a cluster while
     /// the key's slot migrates.
     pub commands_on_emptied_keys: Vec<Vec<String>>,
+    /// How many hash fields and list items those commands returned.
+    pub fields_read: usize,
     emptied_keys: BTreeSet<String>,
     script_has_written: bool,
 }
@@ -81,6 +83,7 @@ impl Database {
         self.published.clear();
         self.commands.clear();
         self.commands_on_emptied_keys.clear();
+        self.fields_read = 0;
         self.emptied_keys.clear();
         let now_ms = self.now_us / 1000;
         self.keys
@@ -141,6 +144,12 @@ impl Database {
         let entry = self.keys.entry(key.to_owned()).or_default();
         let (existed, now_ms) = (!entry.is_empty(), self.now_us / 1000);
         let mut reply = entry.execute(now_ms, args);
+        self.fields_read += match &reply {
+            Reply::Array(hash) if name == "HGETALL" => hash.len() / 2,
+            Reply::Array(values) => values.len(),
+            Reply::Bulk(_) => 1,
+            Reply::Nil | Reply::Integer(_) => 0,
+        };
         if let Reply::Array(hash) = &mut reply
             && name == "HGETALL"
             && existed

@@ -2,7 +2,8 @@
 //!
 //! Start at `history`, which runs a random `workload` on one simulated `node` or a Redlock quorum
 //! of them. The `checker` panics on a violation. `whole_client` uses the same network without its
-//! random faults, and checks progress while one party is stuck.
+//! random faults, and checks progress while one party is stuck. `costs` and the overload test run a
+//! `fleet`, whose server takes time for each request.
 
 use std::fmt;
 use std::panic::catch_unwind;
@@ -17,8 +18,11 @@ use node::Node;
 use protocol::Kind;
 
 mod checker;
+mod costs;
+mod fleet;
 mod history;
 mod node;
+mod scripts;
 mod transport;
 mod volume_leases;
 mod whole_client;

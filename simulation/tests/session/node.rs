@@ -1,6 +1,5 @@
 //! One simulated server, with the server side of its connections.
 
-use std::mem::take;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -11,11 +10,9 @@ use simulation::server::{OutOfMemory, Server};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep};
 
-use crate::protocol::{Event, LockInfo, codec, ticket_number};
+use crate::protocol::{Event, LockInfo, codec};
+use crate::scripts::{FENCED_SCRIPT, INSPECT_SCRIPT, ScriptCall, decode_event, take_messages};
 use crate::{MILLI, SECOND, one_in, pick, trace, up_to};
-
-const INSPECT_SCRIPT: &str = include_str!("../../../lua/inspect.v2.lua");
-const FENCED_SCRIPT: &str = include_str!("../../../lua/fenced.v3.lua");
 
 pub struct Node {
     server: Mutex<Server>,
@@ -23,12 +20,6 @@ pub struct Node {
     started: Instant,
     connections: Mutex<Vec<Arc<Connection>>>,
     faults_enabled: AtomicBool,
-}
-
-#[derive(Clone)]
-pub struct ScriptCall {
-    pub keys: Vec<String>,
-    pub argv: Vec<String>,
 }
 
 pub struct EventInFlight {
@@ -103,33 +94,26 @@ impl Node {
         let reply = server.eval(&self.script, &call.keys, &call.argv);
         let (time, ScriptCall { keys, argv }) = (self.started.elapsed(), call);
         trace(format_args!("{time:?} {keys:?} {argv:?} -> {reply:?}"));
-        // Lua's table order depends on the tickets, which contain the real time.
-        let mut messages = take(&mut server.db.published);
-        messages.sort_by_cached_key(|it| {
-            let ticket = it.payload.split(' ').nth(1).and_then(ticket_number);
-            (it.channel.clone(), ticket)
-        });
-        for message in messages {
+        for message in take_messages(&mut server) {
             self.publish(message);
         }
         reply
     }
 
     pub fn execute_fenced(&self, name: &str, argv: &[&str]) -> Result<Vec<String>, OutOfMemory> {
-        let keys = [format!("{{{name}}}:fenced")];
-        self.server().eval(FENCED_SCRIPT, &keys, argv)
+        let call = ScriptCall::fenced(name, argv);
+        self.server().eval(FENCED_SCRIPT, &call.keys, &call.argv)
     }
 
     pub fn inspect(&self, name: &str) -> Option<LockInfo> {
-        let keys = [format!("{{{name}}}"), format!("{{{name}}}:queue")];
-        let lines = self.server().eval(INSPECT_SCRIPT, &keys, &[""; 0]);
+        let call = ScriptCall::inspect(name);
+        let lines = self.server().eval(INSPECT_SCRIPT, &call.keys, &call.argv);
         let lines = lines.expect("inspection writes nothing");
         codec::decode_locks(&lines, |_| Some(name.to_owned())).next()
     }
 
     fn publish(&self, Message { channel, payload }: Message) {
-        let lock_name = |key: &str| Some(key.trim_matches(['{', '}']).to_owned());
-        let event = codec::decode_event(&payload, lock_name).expect(&payload);
+        let event = decode_event(&payload);
         for connection in self.connections() {
             if connection.channel == channel && connection.is_up() && !self.fault_one_in(50) {
                 let mut delay = self.latency(&connection);

@@ -13,13 +13,32 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::clock::Clock;
-use crate::encode::{self, Item, OperationNames};
-use crate::node::{Connection, EventInFlight, Node, ScriptCall};
+use crate::encode::{self, OperationNames};
+use crate::node::{Connection, EventInFlight, Node};
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Feature, FencedWrite, LockInfo, Operation,
     Reply, Request, Result, codec,
 };
+use crate::scripts::ScriptCall;
 use crate::{SECOND, one_in, up_to};
+
+pub const CAPABILITIES: Capabilities = Capabilities {
+    name: "simulated",
+    features: &[
+        Feature::Semaphores,
+        Feature::FairRwLocks,
+        Feature::CountingSemaphores,
+        Feature::KeptHolds,
+        Feature::RemoteReentry,
+        Feature::Assign,
+        Feature::PerLockLeases,
+        Feature::Transfer,
+        Feature::Resize,
+        Feature::ContentionEvents,
+        Feature::FencedValues,
+    ],
+    renewal_batch_size: 1,
+};
 
 struct SimulatedBackend {
     node: Arc<Node>,
@@ -41,26 +60,8 @@ struct CallInFlight {
 }
 
 fn encode_batch(batch: &[CallInFlight]) -> ScriptCall {
-    let mut keys = Vec::new();
-    let mut items = Vec::new();
-    for call in batch {
-        for request in &call.requests {
-            let lock = &request.lock;
-            keys.extend([format!("{{{lock}}}"), format!("{{{lock}}}:queue")]);
-            items.push(Item {
-                operation: call.name,
-                request,
-                token_floor: request
-                    .since
-                    .map(u64::cast_signed)
-                    .unwrap_or(codec::encode_token_hint(request.token_hint)),
-            });
-        }
-    }
-    let mut argv = crate::protocol::Strings::default();
-    encode::write_arguments(items, &mut argv);
-    let argv = argv.to_vec();
-    ScriptCall { keys, argv }
+    let requests = batch.iter().flat_map(|call| call.requests.iter().map(|it| (call.name, it)));
+    ScriptCall::lock(requests)
 }
 
 pub fn open(node: &Arc<Node>, client_id: &str) -> BackendHandle {
@@ -210,23 +211,7 @@ impl SimulatedBackend {
 #[async_trait]
 impl Backend for SimulatedBackend {
     fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            name: "simulated",
-            features: &[
-                Feature::Semaphores,
-                Feature::FairRwLocks,
-                Feature::CountingSemaphores,
-                Feature::KeptHolds,
-                Feature::RemoteReentry,
-                Feature::Assign,
-                Feature::PerLockLeases,
-                Feature::Transfer,
-                Feature::Resize,
-                Feature::ContentionEvents,
-                Feature::FencedValues,
-            ],
-            renewal_batch_size: 1,
-        }
+        CAPABILITIES
     }
 
     fn clock(&self) -> Clock {

@@ -1,0 +1,171 @@
+//! Workloads without a cache.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::{Cost, Meter, POOL};
+use crate::fleet::{Outcome, work};
+use crate::locks::{Election, Lock};
+use crate::protocol::Kind;
+use crate::{MILLI, SECOND};
+
+const JOB: Duration = Duration::from_millis(50);
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Holds the lock, or waits for it, until the end. A loss counts as a failure.
+fn hold(meter: &Meter, lock: Lock) {
+    meter.spawn_background(lock.call(|_| pending::<Outcome>()));
+}
+
+/// A minute after each client has used a lock.
+pub async fn idle_clients(meter: &Meter, clients: usize) -> Cost {
+    for client in meter.fleet.clients(clients) {
+        client.lock(Kind::Exclusive, "a").call(|_| work(JOB)).await.unwrap();
+    }
+    sleep(SECOND).await;
+    meter.measure(work(MINUTE)).await
+}
+
+/// One client holds its locks for a minute.
+pub async fn idle_holds(meter: &Meter, locks: usize) -> Cost {
+    let client = meter.fleet.client();
+    (0..locks).for_each(|name| hold(meter, client.lock(Kind::Exclusive, name)));
+    meter.measure(work(MINUTE)).await
+}
+
+/// One client holds a lock for a minute, and the others wait.
+pub async fn idle_waiters(meter: &Meter, clients: usize) -> Cost {
+    for client in meter.fleet.clients(clients) {
+        hold(meter, client.lock(Kind::Exclusive, "a"));
+    }
+    meter.measure(work(MINUTE)).await
+}
+
+pub async fn uncontended(meter: &Meter, calls: usize, kind: Kind) -> Cost {
+    let lock = meter.fleet.client().lock(kind, "a");
+    meter.spawn(async move {
+        for _ in 0..calls {
+            lock.call(|_| work(MILLI)).await?;
+        }
+        Ok(())
+    });
+    meter.measure_tasks().await
+}
+
+/// Ten clients queue all their jobs at once.
+pub async fn backlog(meter: &Meter, jobs: usize, kind: Kind) -> Cost {
+    for client in meter.fleet.clients(10).iter().cycle().take(jobs) {
+        meter.spawn(client.lock(kind, "a").call(|_| work(JOB)));
+    }
+    meter.measure_tasks().await
+}
+
+/// 100 jobs from a fair queue of constant length, in which 40 clients have waited for over a lease.
+pub async fn long_queue(meter: &Meter, waiters: usize) -> Cost {
+    let gate = meter.fleet.client().lock(Kind::Fair, "a").lock().await.unwrap();
+    let job_done = Arc::new(Notify::new());
+    for client in meter.fleet.clients(40).iter().cycle().take(waiters) {
+        let (lock, job_done) = (client.lock(Kind::Fair, "a"), job_done.clone());
+        meter.spawn_background(async move {
+            loop {
+                lock.call(|_| work(JOB)).await?;
+                job_done.notify_waiters();
+            }
+        });
+        sleep(MILLI).await;
+    }
+    sleep(32 * SECOND).await;
+    drop(gate);
+    sleep(2 * SECOND).await;
+    meter.spawn(async move {
+        for _ in 0..100 {
+            job_done.notified().await;
+        }
+        Ok(())
+    });
+    meter.measure_tasks().await
+}
+
+/// Each call takes a second lock, and re-enters the first.
+pub async fn nested_calls(meter: &Meter, calls: usize) -> Cost {
+    let client = meter.fleet.client();
+    let [outer, inner] = ["a", "b"].map(|name| client.lock(Kind::Exclusive, name));
+    let run = async {
+        for _ in 0..calls {
+            outer.call(|_| inner.call(|_| outer.call(|_| work(MILLI)))).await?;
+        }
+        Ok(())
+    };
+    meter.measure(run).await
+}
+
+/// For ten seconds, tasks wait for a permit within a read lock that a writer waits for.
+pub async fn nested_waits(meter: &Meter, waiters: usize) -> Cost {
+    let (client, other) = (meter.fleet.client(), meter.fleet.client());
+    let _permits = other.lock(POOL, "pool").weight(4).lock().await.unwrap();
+    for _ in 0..waiters {
+        let (gate, pool) = (client.lock(Kind::Read, "gate"), client.lock(POOL, "pool"));
+        meter.spawn_background(gate.call(move |_| pool.call(|_| work(MILLI))));
+    }
+    sleep(SECOND).await;
+    hold(meter, other.lock(Kind::Write, "gate"));
+    sleep(2 * SECOND).await;
+    meter.measure(work(10 * SECOND)).await
+}
+
+/// Concurrent calls on four clients each lock 5 of 50 names.
+pub async fn lock_all(meter: &Meter, calls: usize) -> Cost {
+    let mut random = fastrand::Rng::with_seed(0);
+    for client in meter.fleet.clients(4).iter().cycle().take(calls) {
+        let names = random.choose_multiple(0..50, 5).into_iter().map(|it| it.to_string());
+        meter.spawn(Lock::on_all(&client.table, Kind::Exclusive, names).call(|_| work(JOB)));
+    }
+    meter.measure_tasks().await
+}
+
+/// Every client tries to run the same slot.
+pub async fn call_once(meter: &Meter, clients: usize) -> Cost {
+    for client in meter.fleet.clients(clients) {
+        let job = client.lock(Kind::Exclusive, "a").call_once(UNIX_EPOCH + MINUTE, |_| work(JOB));
+        meter.spawn(async { job.await.map(drop) });
+    }
+    meter.measure_tasks().await
+}
+
+/// Every client campaigns, and leads for a second.
+pub async fn election(meter: &Meter, clients: usize) -> Cost {
+    for client in meter.fleet.clients(clients) {
+        let election = Election::new(client.table.entry("a".to_owned()));
+        meter.spawn(async move {
+            let term = election.campaign("address").await?;
+            sleep(SECOND).await;
+            Ok(term.unlock().await?)
+        });
+    }
+    meter.measure_tasks().await
+}
+
+/// Each waiter is a client with one job.
+pub async fn dead_holder(meter: &Meter, waiters: usize) -> Cost {
+    let holder = meter.fleet.client();
+    let _guard = holder.lock(Kind::Fair, "a").lock().await.unwrap();
+    holder.kill();
+    for client in meter.fleet.clients(waiters) {
+        meter.spawn(client.lock(Kind::Fair, "a").call(|_| work(JOB)));
+    }
+    meter.measure_tasks().await
+}
+
+/// The second after a reconnect. Each lock has a holder and a waiter.
+pub async fn reconnect(meter: &Meter, locks: usize) -> Cost {
+    for client in meter.fleet.clients(2) {
+        (0..locks).for_each(|name| hold(meter, client.lock(Kind::Exclusive, name)));
+        sleep(SECOND).await;
+    }
+    meter.fleet.reconnect(10 * MILLI).await;
+    meter.measure(work(SECOND)).await
+}
