@@ -6,6 +6,7 @@
 mod backend;
 mod client;
 mod connection;
+mod numbering;
 mod rows;
 mod server;
 

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::CLIENT_PREFIX;
+use super::numbering::Numbering;
 use crate::protocol::Event;
 use crate::scripts::{ScriptCall, decode_event, take_messages};
 use crate::trace;
@@ -93,6 +94,7 @@ pub struct Server {
 
 struct State {
     redis: simulation::server::Server,
+    numbering: Numbering,
     speed: Speed,
     started: Instant,
     busy_until: Instant,
@@ -104,6 +106,7 @@ impl Server {
     pub fn start() -> Self {
         let state = Arc::new(Mutex::new(State {
             redis: Default::default(),
+            numbering: Numbering::default(),
             speed: Speed::REDIS,
             started: Instant::now(),
             busy_until: Instant::now(),
@@ -172,14 +175,15 @@ impl State {
 
     fn execute(&mut self, Timed { at, item: call }: Timed<Call>) {
         self.busy_until = self.busy_until.max(at);
-        let lines = match &call.command {
+        let lines = match call.command {
             Command::HealthCheck => Vec::new(),
             Command::Eval { script, call } => self.eval(script, call),
         };
         let at = self.free_at();
-        for message in take_messages(&mut self.redis) {
+        for mut message in take_messages(&mut self.redis) {
             if let Some(socket) = self.subscribers.get(&message.channel) {
                 self.usage.reply_bytes += size(&message.payload);
+                self.numbering.restore(&mut message.payload);
                 let item = Output::Event(decode_event(&message.payload));
                 let _ = socket.send(Timed { at, item });
             }
@@ -191,10 +195,11 @@ impl State {
         let _ = call.socket.send(Timed { at, item });
     }
 
-    fn eval(&mut self, script: &str, ScriptCall { keys, argv }: &ScriptCall) -> Vec<String> {
+    fn eval(&mut self, script: &str, ScriptCall { keys, mut argv }: ScriptCall) -> Vec<String> {
+        argv.iter_mut().for_each(|argument| self.numbering.replace(argument));
         let time = self.busy_until - self.started;
         self.redis.db.now_us = START_TIME_US + time.as_micros() as i64;
-        let lines = self.redis.eval(script, keys, argv).expect("the server is never full");
+        let mut lines = self.redis.eval(script, &keys, &argv).expect("the server is never full");
         trace(format_args!("{time:?} {keys:?} {argv:?} -> {lines:?}"));
 
         // A request names a hash, and usually a queue.
@@ -208,6 +213,7 @@ impl State {
         self.usage.requests += requests;
         self.usage.fields_read += fields;
         self.usage.reply_bytes += lines.iter().map(|line| size(line)).sum::<usize>();
+        lines.iter_mut().for_each(|line| self.numbering.restore(line));
         lines
     }
 }
