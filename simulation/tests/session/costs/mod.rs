@@ -79,10 +79,10 @@ const WORKLOADS: &[Workload] = workloads! {
     "close-far",             FAR,  200 "entries",   caches::close;
     "reconnect",             NEAR, 100 "entries",   caches::reconnect;
     "reconnect-page-far",    FAR,   50 "keys",      caches::page_after_reconnect;
-    "failover",              NEAR,  50 "writes",    caches::failover;
-    "clear",                 NEAR, 100 "entries",   caches::clear;
-    "young-join",            NEAR,   4 "clients",   caches::join, Duration::from_secs(10);
-    "aged-join",             NEAR,   4 "clients",   caches::join, Duration::from_secs(620);
+    "failover",              NEAR,  20 "writes",    caches::failover;
+    "clear",                 NEAR,  40 "entries",   caches::clear;
+    "young-join",            NEAR,   2 "clients",   caches::join, Duration::from_secs(10);
+    "aged-join",             NEAR,   2 "clients",   caches::join, Duration::from_secs(620);
     "write",                 NEAR,  20 "readers",   writes::healthy_readers;
     "write-slow-load",       NEAR,   2 "readers",   writes::slow_loads;
     "dead-reader",           NEAR,  20 "readers",   writes::dead_reader;
@@ -92,7 +92,7 @@ const WORKLOADS: &[Workload] = workloads! {
     "write-all-far",         FAR,   20 "keys",      writes::write_all;
     "burst",                 NEAR,   4 "batches",   writes::batches, Duration::from_millis(25);
     "burst-far",             FAR,    2 "batches",   writes::batches, Duration::from_millis(25);
-    "batches",               NEAR,  10 "batches",   writes::batches, Duration::from_millis(330);
+    "batches",               NEAR,   8 "batches",   writes::batches_after_backlog;
     "batches-far",           FAR,    3 "batches",   writes::batches, Duration::from_secs(2);
 };
 

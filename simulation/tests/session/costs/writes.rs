@@ -60,11 +60,22 @@ pub async fn write_all(meter: &Meter, keys: usize) -> Cost {
 
 /// Batches arrive on four clients. Each writes 20 of 200 keys in 200 ms, so most of them overlap.
 pub async fn batches(meter: &Meter, count: usize, mean_gap: Duration) -> Cost {
+    send_batches(meter, vec![mean_gap; count]).await
+}
+
+/// A third of them arrive at once. The rest follow at three a second, which lets the backlog drain.
+pub async fn batches_after_backlog(meter: &Meter, count: usize) -> Cost {
+    let mut mean_gaps = vec![330 * MILLI; count];
+    mean_gaps[..count / 3].fill(MILLI);
+    send_batches(meter, mean_gaps).await
+}
+
+async fn send_batches(meter: &Meter, mean_gaps: Vec<Duration>) -> Cost {
     let readers = meter.fleet.warm_clients(1, 200).await;
     meter.keep_reading(&readers, 200, 100 * MILLI);
     let mut random = fastrand::Rng::with_seed(0);
     let arrivals = async {
-        for writer in meter.fleet.clients(4).iter().cycle().take(count) {
+        for (writer, mean_gap) in meter.fleet.clients(4).iter().cycle().zip(mean_gaps) {
             sleep(arrival_gap(&mut random, mean_gap)).await;
             meter.spawn(writer.write_all(random.choose_multiple(0..200, 20), 200 * MILLI));
         }
