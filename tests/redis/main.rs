@@ -49,6 +49,7 @@ mod reentrancy;
 mod replication;
 mod resource_usage;
 mod sentinel;
+mod sentinel_strays;
 mod server_faults;
 mod shard_channels;
 mod shutdown;

@@ -4,6 +4,7 @@
 //! primary keeps accepting writes. So the client follows every Sentinel, and [`reports`] decides
 //! whom to believe. Besides listening for announcements, it asks each one every [`POLL_INTERVAL`].
 
+mod reader;
 mod reports;
 
 use std::convert::Infallible;
@@ -12,15 +13,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::reports::Reports;
+use self::reader::ViewReader;
+use self::reports::{Reports, View};
 use super::config::{Address, SentinelConfig, ServerConfig};
 use super::driver::CONNECT_TIMEOUT;
 use super::raw_connection::RawConnection;
 use crate::backend::credentials::{PasswordSource, TrailingWhitespace};
 use crate::protocol::{BackendError, Cause, Result};
-use crate::url::HostPort;
 
 /// How long the first reply waits for those of the other Sentinels.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -64,7 +65,8 @@ impl Sentinels {
     pub async fn wait_for_failover(&self, current: &Address, is_connected: impl Fn() -> bool) {
         while timeout(POLL_INTERVAL, self.wait_until(Reports::must_move)).await.is_err() {
             // A Sentinel with a stale view may have reported a server that hangs.
-            let has_alternative = self.reports.borrow().candidate().is_some_and(|it| it != current);
+            let has_alternative =
+                self.reports.borrow().candidate().is_some_and(|it| it.address != *current);
             if has_alternative && !is_connected() {
                 return;
             }
@@ -79,11 +81,13 @@ impl Sentinels {
         let sentinel = &self.config.sentinels[index];
         let record = |reply| self.reports.send_modify(|reports| reports.record(index, reply));
         let mut backoff = sentinel.policy.backoff();
+        let mut reader = ViewReader::new(&self.config.group);
         loop {
-            let Err(error) = self.poll(sentinel, |primary| record(Ok(primary))).await else {
+            let Err(error) = poll(sentinel, &mut reader, |view| record(Ok(view))).await else {
                 backoff.reset();
                 continue;
             };
+            reader.forget();
             record(Err(add_context(error, sentinel)));
             // Nobody waits for this Sentinel while another one works.
             if self.reports.borrow().candidate().is_some() {
@@ -94,28 +98,6 @@ impl Sentinels {
         }
     }
 
-    /// Reports a Sentinel's primary repeatedly, for the lifetime of one connection.
-    async fn poll(&self, sentinel: &ServerConfig, report: impl Fn(Address)) -> Result<()> {
-        let group = &self.config.group;
-        let connect = async {
-            let connected = RawConnection::connect(sentinel, FAILOVER_CHANNELS).await?;
-            report(query(&connected.0, group).await?);
-            Ok::<_, BackendError>(connected)
-        };
-        let timed_out = |_| BackendError::transient("request timed out");
-        let (connection, mut announcements) =
-            timeout(2 * CONNECT_TIMEOUT, connect).await.map_err(timed_out)??;
-        let connected_at = Instant::now();
-        while connected_at.elapsed() < CONNECTION_LIFETIME {
-            if let Ok(None) = timeout(POLL_INTERVAL, announcements.next()).await {
-                return Err(BackendError::transient("connection lost"));
-            }
-            let reply = timeout(POLL_INTERVAL, query(&connection, group)).await;
-            report(reply.map_err(timed_out)??);
-        }
-        Ok(())
-    }
-
     fn no_reply(&self) -> BackendError {
         let sentinels = self.config.sentinels.iter();
         let addresses: Vec<_> = sentinels.map(|sentinel| sentinel.address.to_string()).collect();
@@ -123,15 +105,32 @@ impl Sentinels {
     }
 }
 
-async fn query(sentinel: &RawConnection, group: &str) -> Result<Address> {
-    let reply = sentinel.send(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", group]).await?;
-    let Ok([host, port]) = <[String; 2]>::try_from(reply) else {
-        return Err(BackendError::permanent(
-            "no such group (the URL's path must be the name given to `sentinel monitor`)",
-        ));
-    };
-    let port = port.parse().unwrap_or(0);
-    Ok(Address::Tcp(HostPort { host, port }))
+/// Reports a Sentinel's view repeatedly, for the lifetime of one connection.
+async fn poll(
+    sentinel: &ServerConfig,
+    reader: &mut ViewReader<'_>,
+    report: impl Fn(View),
+) -> Result<()> {
+    let connect = RawConnection::connect(sentinel, FAILOVER_CHANNELS);
+    let (connection, mut announcements) = within(2 * CONNECT_TIMEOUT, connect).await?;
+    let connected_at = Instant::now();
+    loop {
+        if let Some(view) = reader.read(&connection).await? {
+            report(view);
+        }
+        if connected_at.elapsed() >= CONNECTION_LIFETIME {
+            return Ok(());
+        }
+        if let Ok(None) = timeout_at(reader.due_at(), announcements.next()).await {
+            return Err(BackendError::transient("connection lost"));
+        }
+    }
+}
+
+async fn within<T>(limit: Duration, request: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout(limit, request)
+        .await
+        .map_err(|_| BackendError::transient("request timed out"))?
 }
 
 fn add_context(error: BackendError, config: &ServerConfig) -> BackendError {

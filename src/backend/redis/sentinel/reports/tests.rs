@@ -1,0 +1,134 @@
+use super::*;
+use crate::url::HostPort;
+
+fn server(host: &str) -> Address {
+    let host = host.to_owned();
+    Address::Tcp(HostPort { host, port: 6379 })
+}
+
+fn view(reply: &str) -> View {
+    let (host, epoch) = reply.split_at(1);
+    View {
+        address: server(host),
+        epoch: epoch.parse().ok(),
+    }
+}
+
+/// Records a reply from each Sentinel. `b2` is server `b` in epoch 2, `-` is a failure, and `.` is
+/// no reply.
+fn record(reports: &mut Reports, replies: [&str; 3]) {
+    for (sentinel, reply) in replies.into_iter().enumerate() {
+        match reply {
+            "." => {}
+            "-" => reports.record(sentinel, Err(BackendError::transient("down"))),
+            _ => reports.record(sentinel, Ok(view(reply))),
+        }
+    }
+}
+
+fn connected_to_a(replies: [&str; 3]) -> Reports {
+    let mut reports = Reports::new(3);
+    record(&mut reports, replies);
+    assert_eq!(reports.choose(), Some(server("a")));
+    reports
+}
+
+#[test]
+fn one_announcement_outweighs_sentinels_that_lag() {
+    let mut reports = connected_to_a(["a", "a", "a"]);
+    record(&mut reports, ["a", "b", "a"]);
+    assert!(reports.must_move());
+    assert_eq!(reports.choose(), Some(server("b")));
+    record(&mut reports, ["-", ".", "."]);
+    record(&mut reports, ["a", "b", "a"]);
+    assert!(!reports.must_move());
+}
+
+#[test]
+fn restarted_sentinel_does_not_overrule_a_live_majority() {
+    let mut reports = connected_to_a(["a", "a", "a"]);
+    record(&mut reports, ["-", ".", "."]);
+    record(&mut reports, ["b", "a", "a"]);
+    assert!(!reports.must_move());
+    record(&mut reports, [".", "-", "-"]);
+    record(&mut reports, ["b", ".", "."]);
+    assert!(reports.must_move());
+}
+
+#[test]
+fn late_majority_moves_the_client() {
+    let mut reports = connected_to_a(["a", "-", "-"]);
+    record(&mut reports, [".", "b", "."]);
+    assert!(!reports.must_move());
+    record(&mut reports, [".", ".", "b"]);
+    assert!(reports.must_move());
+}
+
+#[test]
+fn earlier_failover_is_ignored() {
+    let mut reports = connected_to_a(["b", "a", "a"]);
+    record(&mut reports, ["c", ".", "."]);
+    assert!(!reports.must_move());
+}
+
+#[test]
+fn only_a_majority_restores_a_deposed_primary() {
+    let mut reports = connected_to_a(["a", "a", "a"]);
+    record(&mut reports, ["a", "b", "b"]);
+    assert_eq!(reports.choose(), Some(server("b")));
+    record(&mut reports, ["a", "-", "-"]);
+    assert_eq!(reports.choose(), None);
+    record(&mut reports, ["a", "a", "-"]);
+    assert_eq!(reports.choose(), Some(server("a")));
+}
+
+#[test]
+fn servers_take_turns_without_a_majority() {
+    let mut reports = connected_to_a(["b", "a", "-"]);
+    for host in ["b", "a", "b"] {
+        assert_eq!(reports.choose(), Some(server(host)));
+    }
+}
+
+#[test]
+fn highest_epoch_wins_without_a_majority() {
+    let mut reports = connected_to_a(["b1", "a2", "-"]);
+    assert_eq!(reports.choose(), Some(server("a")));
+    record(&mut reports, [".", ".", "c3"]);
+    assert!(reports.must_move());
+}
+
+#[test]
+fn reconnect_does_not_return_to_a_majority_with_a_lower_epoch() {
+    let mut reports = connected_to_a(["a0", "a0", "a0"]);
+    record(&mut reports, ["a0", "b1", "a0"]);
+    for _ in 0..2 {
+        assert_eq!(reports.choose(), Some(server("b")));
+    }
+}
+
+#[test]
+fn reconnect_avoids_a_server_that_no_failover_has_promoted() {
+    let mut reports = connected_to_a(["a0", "a0", "a0"]);
+    record(&mut reports, ["b0", "-", "a0"]);
+    assert_eq!(reports.choose(), Some(server("a")));
+}
+
+#[test]
+fn failover_is_followed_after_the_epochs_were_reset() {
+    let mut reports = connected_to_a(["a7", "a7", "a7"]);
+    for _ in 0..=STABLE_AFTER {
+        record(&mut reports, ["a0", "a0", "-"]);
+    }
+    record(&mut reports, ["b1", ".", "."]);
+    assert!(reports.must_move());
+}
+
+#[test]
+fn sentinel_that_keeps_changing_does_not_delay_the_majority() {
+    let mut reports = connected_to_a(["a", "a", "a"]);
+    for stray in ["b", "c", "b"] {
+        record(&mut reports, [stray, "a", "a"]);
+    }
+    assert_eq!(reports.choose(), Some(server("a")));
+}

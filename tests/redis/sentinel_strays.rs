@@ -1,0 +1,150 @@
+//! A Sentinel that restarts with a wrong configuration, and names an empty primary.
+
+use lockwright::Client;
+
+use crate::Result;
+use crate::support::proxy::{Fault, Proxy};
+use crate::support::sentinel::Sentinel;
+use crate::support::server::Server;
+use crate::support::time::eventually;
+
+/// The rules from the manual.
+const MINIMAL_ACL: &str = "user worker on >rose resetchannels &+promoted-slave &+switch-master \
+    +info +subscribe +sentinel|get-master-addr-by-name";
+const READ_EPOCHS: &str = "+sentinel|master";
+
+const POLL: &str = "GET-MASTER-ADDR-BY-NAME";
+const EPOCH_REQUEST: &str = "\r\nMASTER\r\n";
+
+/// Three Sentinels behind proxies, so that another process can take the address of one.
+struct Site {
+    primary: Server,
+    empty: Server,
+    proxies: [Proxy; 3],
+    stray: Sentinel,
+    _sentinels: [Sentinel; 3],
+}
+
+impl Site {
+    fn start(extra_rules: &str) -> Self {
+        let (primary, empty) = (Server::start(), Server::start());
+        let acl = format!("{MINIMAL_ACL} {extra_rules}");
+        let monitor =
+            |server: &Server| Sentinel::start(&format!("127.0.0.1 {}", server.port()), &acl);
+        let sentinels = [&primary; 3].map(monitor);
+        Self {
+            proxies: sentinels.each_ref().map(|it| Proxy::to(it.port())),
+            stray: monitor(&empty),
+            _sentinels: sentinels,
+            primary,
+            empty,
+        }
+    }
+
+    /// Returns once the client has heard the first Sentinel, which need not be part of its majority.
+    async fn connect(&self) -> Result<Client> {
+        let hosts = self.proxies.each_ref().map(|it| format!("127.0.0.1:{}", it.port())).join(",");
+        let url =
+            format!("redis-sentinel://{hosts}/main?sentinel_user=worker&sentinel_password=rose");
+        let client = Client::connect(url).await?;
+        self.wait_for_polls(0, 2).await;
+        Ok(client)
+    }
+
+    fn restart_as_stray(&self, sentinel: usize) {
+        self.proxies[sentinel].redirect_after(0, self.stray.port());
+        self.proxies[sentinel].disconnect();
+    }
+
+    fn stop(&self, sentinel: usize) {
+        self.proxies[sentinel].refuse(true);
+        self.proxies[sentinel].disconnect();
+    }
+
+    async fn wait_for_polls(&self, sentinel: usize, polls: usize) {
+        let proxy = &self.proxies[sentinel];
+        let before = proxy.captured();
+        proxy.inject(POLL, Fault::Duplicate, polls);
+        for poll in 1..=polls {
+            eventually("a poll", || proxy.captured() >= before + poll).await;
+        }
+    }
+}
+
+fn has_client(server: &Server) -> bool {
+    !server
+        .connection()
+        .ok(&["PUBSUB", "CHANNELS", "lockwright:*"])
+        .items()
+        .is_empty()
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn outvoted_stray_is_ignored_while_another_sentinel_is_down() -> Result {
+    let site = Site::start("");
+    let client = site.connect().await?;
+    let guard = client.lock("a").await?;
+    site.restart_as_stray(0);
+    site.wait_for_polls(0, 6).await;
+    site.stop(1);
+    site.wait_for_polls(0, 2).await;
+    assert!(!has_client(&site.empty));
+    Ok(guard.unlock().await?)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn epoch_exposes_a_stray_without_a_majority() -> Result {
+    let site = Site::start(READ_EPOCHS);
+    let client = site.connect().await?;
+    let guard = client.lock("a").await?;
+    site.stop(1);
+    site.restart_as_stray(0);
+    site.wait_for_polls(0, 3).await;
+    assert!(!has_client(&site.empty));
+    Ok(guard.unlock().await?)
+}
+
+/// Without epochs, this looks exactly like a failover during a partition.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn client_leaves_a_stray_when_the_majority_returns() -> Result {
+    let site = Site::start("");
+    let client = site.connect().await?;
+    site.stop(1);
+    site.restart_as_stray(0);
+    let has_moved = || has_client(&site.empty) && !has_client(&site.primary);
+    eventually("the move", has_moved).await;
+
+    site.proxies[1].refuse(false);
+    eventually("the return", || has_client(&site.primary)).await;
+    let _guard = client.lock("a").await?;
+    let other = Client::connect(site.primary.url()).await?;
+    assert!(other.lock("a").try_lock().await?.is_none());
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn polls_do_not_read_the_epoch() -> Result {
+    let site = Site::start(READ_EPOCHS);
+    let counted = &site.proxies[1];
+    counted.inject(EPOCH_REQUEST, Fault::Duplicate, usize::MAX);
+    let _client = site.connect().await?;
+    site.wait_for_polls(0, 2).await;
+    assert!((1..=counted.connections()).contains(&counted.captured()));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn denied_epoch_is_not_requested_again() -> Result {
+    let site = Site::start("");
+    let _client = site.connect().await?;
+    site.proxies[0].inject(EPOCH_REQUEST, Fault::Duplicate, 100);
+    site.proxies[0].disconnect();
+    site.wait_for_polls(0, 2).await;
+    assert_eq!(site.proxies[0].clear_faults(), 100);
+    Ok(())
+}
