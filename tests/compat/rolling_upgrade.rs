@@ -92,6 +92,7 @@ mod with_ada51ee {
     }
 }
 
+#[cfg(feature = "older-releases")]
 mod with_a7b18e9 {
     both_directions!(common, a7b18e9, "scenarios.rs");
     both_directions!(since_e20b9cf, a7b18e9, "scenarios_e20b9cf.rs");
@@ -124,5 +125,46 @@ mod with_a7b18e9 {
         both_directions!(caches, a7b18e9, "volume_leases.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
+    }
+}
+
+mod with_76073e4 {
+    both_directions!(common, r76073e4, "scenarios.rs");
+    both_directions!(since_e20b9cf, r76073e4, "scenarios_e20b9cf.rs");
+    both_directions!(since_ada51ee, r76073e4, "scenarios_ada51ee.rs");
+    both_directions!(since_a7b18e9, r76073e4, "scenarios_a7b18e9.rs");
+    on_backends!(
+        redis,
+        redis_cluster,
+        redisson,
+        redisson_cluster,
+        postgres,
+        mysql,
+        etcd,
+        zookeeper
+    );
+
+    async fn run(url: &str) -> anyhow::Result<()> {
+        common::run(url).await?;
+        since_e20b9cf::run(url).await?;
+        since_ada51ee::run(url).await?;
+        since_a7b18e9::run(url).await
+    }
+
+    mod many_readers {
+        use r76073e4 as released;
+        include!("many_readers.rs");
+    }
+
+    mod volume_leases {
+        both_directions!(caches, r76073e4, "volume_leases.rs");
+        use caches::run;
+        on_backends!(redis, postgres, mysql);
+    }
+
+    mod signals {
+        both_directions!(caches, r76073e4, "signals.rs");
+        use caches::run;
+        on_backends!(redis, postgres, mysql, etcd, zookeeper);
     }
 }

@@ -140,55 +140,63 @@ mod of_e20b9cf {
     }
 }
 
-mod of_ada51ee {
-    use std::time::UNIX_EPOCH;
+/// Defines the tests for a release that also stores slot records, pauses and labels.
+macro_rules! with_job_data {
+    ($name:ident, $release:ident) => {
+        mod $name {
+            use std::time::UNIX_EPOCH;
 
-    use super::*;
+            use super::*;
 
-    on_backends!(redis, redisson, postgres, mysql, etcd, zookeeper);
+            on_backends!(redis, redisson, postgres, mysql, etcd, zookeeper);
 
-    async fn run(url: &str) -> Result<()> {
-        let old = ada51ee::Client::connect(url).await?;
-        if url.starts_with("redisson") {
-            store_and_open_common_data!(old, url);
-            return Ok(());
+            async fn run(url: &str) -> Result<()> {
+                let old = $release::Client::connect(url).await?;
+                if url.starts_with("redisson") {
+                    store_and_open_common_data!(old, url);
+                    return Ok(());
+                }
+
+                let slot = UNIX_EPOCH + 24 * HOUR;
+                old.lock("report").call_once(slot, async |_| anyhow::Ok(())).await?;
+                let mut detached = None;
+                if !url.starts_with("etcd") && !url.starts_with("zookeeper") {
+                    old.semaphore("paused", 2).resize(0).await?;
+                    let guard = old.lock("export").fair().label("job 7").await?;
+                    detached = Some((
+                        guard.token(),
+                        serde_json::to_string(&guard.detach(HOUR).await?)?,
+                    ));
+                }
+                let new = store_and_open_common_data!(old, url);
+
+                let report = new.lock("report");
+                let run = |slot| report.call_once(slot, async |_| anyhow::Ok(()));
+                assert_eq!(
+                    [run(slot).await?, run(slot + HOUR).await?],
+                    [None, Some(())]
+                );
+                if let Some((token, handle)) = detached {
+                    pause_can_be_ended(&new).await?;
+                    let guard = new.resume(&serde_json::from_str(&handle)?).await?;
+                    assert_eq!(guard.token(), token);
+                    let seen = new.inspect("export").await?.pop().context("the lock")?;
+                    assert_eq!(seen.holders[0].label.as_deref(), Some("job 7"));
+                }
+                Ok(())
+            }
         }
+    };
+}
 
-        let slot = UNIX_EPOCH + 24 * HOUR;
-        old.lock("report").call_once(slot, async |_| anyhow::Ok(())).await?;
-        let mut detached = None;
-        if !url.starts_with("etcd") && !url.starts_with("zookeeper") {
-            old.semaphore("paused", 2).resize(0).await?;
-            let guard = old.lock("export").fair().label("job 7").await?;
-            detached = Some((
-                guard.token(),
-                serde_json::to_string(&guard.detach(HOUR).await?)?,
-            ));
-        }
-        let new = store_and_open_common_data!(old, url);
+with_job_data!(of_ada51ee, ada51ee);
+with_job_data!(of_a7b18e9, a7b18e9);
 
-        let report = new.lock("report");
-        let run = |slot| report.call_once(slot, async |_| anyhow::Ok(()));
-        assert_eq!(
-            [run(slot).await?, run(slot + HOUR).await?],
-            [None, Some(())]
-        );
-        if let Some((token, handle)) = detached {
-            pause_can_be_ended(&new).await?;
-            let guard = new.resume(&serde_json::from_str(&handle)?).await?;
-            assert_eq!(guard.token(), token);
-            let seen = new.inspect("export").await?.pop().context("the lock")?;
-            assert_eq!(seen.holders[0].label.as_deref(), Some("job 7"));
-        }
-        Ok(())
-    }
-
-    async fn pause_can_be_ended(client: &Client) -> Result<()> {
-        let pool = client.semaphore("paused", 2);
-        assert_eq!(pool.size().await?, 0);
-        assert!(pool.try_lock().await?.is_none());
-        pool.resize(2).await?;
-        assert!(pool.try_lock().await?.is_some());
-        Ok(())
-    }
+async fn pause_can_be_ended(client: &Client) -> Result<()> {
+    let pool = client.semaphore("paused", 2);
+    assert_eq!(pool.size().await?, 0);
+    assert!(pool.try_lock().await?.is_none());
+    pool.resize(2).await?;
+    assert!(pool.try_lock().await?.is_some());
+    Ok(())
 }
