@@ -224,9 +224,9 @@ impl Lock {
             }
             let (backend, name) = (session.backend.clone(), entry.name.clone());
             session.tasks.spawn(async move {
-                if let Ok(Some(lock)) = backend.inspect_one(&name).await
-                    && let Some(holder) = lock.holders.first()
-                    && lock.holders.iter().all(is_cache)
+                if let Ok(holders) = backend.holders(&name).await
+                    && let Some(holder) = holders.first()
+                    && holders.iter().all(is_cache)
                 {
                     SkipLog::held_by_cache(&name, &holder.client);
                 }

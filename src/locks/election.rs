@@ -149,13 +149,8 @@ impl Election {
     }
 
     async fn is_held_by(&self, ticket: &str) -> Result<bool, LockError> {
-        let locks = self
-            .lock
-            .session()
-            .with_retry(|backend| backend.inspect_named(&self.name))
-            .await?;
-        let mut holders = locks.iter().flat_map(|lock| &lock.holders);
-        Ok(holders.any(|holder| holder.ticket == ticket))
+        let holders = self.lock.session().with_retry(|backend| backend.holders(&self.name)).await?;
+        Ok(holders.iter().any(|holder| holder.ticket == ticket))
     }
 
     /// Returns the current leader. A crashed leader is reported until its lease expires.

@@ -9,7 +9,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::capabilities::{Capabilities, Feature};
 use super::error::Result;
-use super::inspect::LockInfo;
+use super::inspect::{LockInfo, TicketInfo};
 use super::pending::PendingReply;
 use super::reply::{Event, Reply};
 use super::request::{Operation, Request};
@@ -176,6 +176,18 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the first result of [`inspect_named`](Self::inspect_named).
     async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
         Ok(self.inspect_named(name).await?.into_iter().next())
+    }
+
+    /// Like [`inspect_named`](Self::inspect_named), but may leave out the waiters, of which there can
+    /// be thousands.
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.inspect_named(name).await
+    }
+
+    /// Returns the holders that [`inspect_holders`](Self::inspect_holders) lists.
+    async fn holders(&self, name: &str) -> Result<Vec<TicketInfo>> {
+        let locks = self.inspect_holders(name).await?;
+        Ok(locks.into_iter().flat_map(|lock| lock.holders).collect())
     }
 
     /// Collects diagnostics from each server.

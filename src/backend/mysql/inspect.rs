@@ -1,7 +1,7 @@
 //! Lists holders and waiters, for several selections in one query.
 
 use super::connection::Connection;
-use super::jobs::Inspection;
+use super::jobs::{Inspection, Listed};
 use super::keys::{Keys, literal};
 use crate::protocol::{LockInfo, Result, Selection, codec};
 
@@ -13,12 +13,11 @@ pub async fn run(
     keys: &Keys,
     inspections: Vec<Inspection>,
 ) -> Result<()> {
-    let conditions: Vec<_> = inspections
-        .iter()
-        .map(|inspection| key_condition(keys, &inspection.selection))
-        .collect();
-    let result = read_locks(connection, keys, &conditions.join(" OR ")).await;
-    for Inspection { selection, reply } in inspections {
+    let result = read_locks(connection, keys, &inspections).await;
+    for Inspection {
+        selection, reply, ..
+    } in inspections
+    {
         let _ = reply.send(match &result {
             Ok(locks) => {
                 Ok(locks.iter().filter(|lock| selection.includes(&lock.name)).cloned().collect())
@@ -27,6 +26,13 @@ pub async fn run(
         });
     }
     result.map(drop)
+}
+
+fn any_of<'a>(keys: &Keys, inspections: impl Iterator<Item = &'a Inspection>) -> String {
+    let conditions = inspections.map(|inspection| key_condition(keys, &inspection.selection));
+    conditions
+        .reduce(|left, right| left + " OR " + &right)
+        .unwrap_or("FALSE".to_owned())
 }
 
 /// Returns an index range that contains every selected key.
@@ -45,15 +51,20 @@ fn key_condition(keys: &Keys, selection: &Selection) -> String {
 async fn read_locks(
     connection: &mut Connection,
     keys: &Keys,
-    condition: &str,
+    inspections: &[Inspection],
 ) -> Result<Vec<LockInfo>> {
+    let holds = any_of(keys, inspections.iter());
+    let waiters = any_of(
+        keys,
+        inspections.iter().filter(|it| it.listed == Listed::All),
+    );
     let sql = format!(
         "SELECT lock_name, acquired_at, CONCAT_WS(' ', 'holds', ticket, permits, permit_limit,
             acquired_at DIV 1000, (expires_at - {NOW}) DIV 1000, owner)
-        FROM lockwright_holds WHERE ({condition}) AND expires_at > {NOW}
+        FROM lockwright_holds WHERE ({holds}) AND expires_at > {NOW}
         UNION ALL
         SELECT lock_name, queue_order, CONCAT_WS(' ', 'waits', ticket, permits, permit_limit, owner)
-        FROM lockwright_waiters WHERE {condition}"
+        FROM lockwright_waiters WHERE {waiters}"
     );
     let mut rows: Vec<(String, i64, String)> = connection.query(&sql).await?;
     // Sorted here, because a large owner can exceed the server's sort buffer.

@@ -37,7 +37,15 @@ pub struct Call {
 
 pub struct Inspection {
     pub selection: Selection,
+    pub listed: Listed,
     pub reply: Responder<Vec<LockInfo>>,
+}
+
+/// The tickets that an inspection needs.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Listed {
+    Holders,
+    All,
 }
 
 impl WorkItem {

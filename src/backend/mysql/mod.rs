@@ -41,7 +41,7 @@ use async_trait::async_trait;
 use tokio::sync::mpsc::unbounded_channel;
 
 use self::config::Config;
-use self::jobs::{Call, Inspection, WorkItem};
+use self::jobs::{Call, Inspection, Listed, WorkItem};
 use self::keys::{Keys, literal};
 use self::supervisor::Handle;
 use super::options::BackendOptions;
@@ -130,9 +130,15 @@ impl MySqlBackend {
         }
     }
 
-    async fn list(&self, selection: Selection) -> Result<Vec<LockInfo>> {
+    async fn list(&self, selection: Selection, listed: Listed) -> Result<Vec<LockInfo>> {
         self.worker
-            .submit(|reply| WorkItem::Inspect(Inspection { selection, reply }))
+            .submit(|reply| {
+                WorkItem::Inspect(Inspection {
+                    selection,
+                    listed,
+                    reply,
+                })
+            })
             .await
     }
 }
@@ -185,11 +191,15 @@ impl Backend for MySqlBackend {
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
-        self.list(Selection::matching(pattern)).await
+        self.list(Selection::matching(pattern), Listed::All).await
+    }
+
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.list(Selection::named(name), Listed::Holders).await
     }
 
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {
-        self.list(Selection::named(name)).await
+        self.list(Selection::named(name), Listed::All).await
     }
 
     async fn diagnose(&self) -> Result<Vec<Check>> {

@@ -234,6 +234,16 @@ impl Backend for PostgresBackend {
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        let schema = self.connection.wait_for_info().await?.schema;
+        if name.contains('*') || matches!(schema, SchemaVersion::V1) {
+            return self.inspect_named(name).await;
+        }
+        let sql = "SELECT line FROM lockwright.inspect_v2($1) line WHERE line NOT LIKE 'waits %'";
+        let rows = self.connection.query(sql, &[&self.keys.qualify(name)]).await?;
+        Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
+    }
+
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {
         // The schema's functions read `*` as a wildcard. The query that replaces them for such a
         // name needs version 2.

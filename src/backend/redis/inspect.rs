@@ -43,9 +43,19 @@ pub async fn inspect(router: &Router, keys: &Keys, selection: Selection) -> Resu
     Ok(locks)
 }
 
+/// Reads one lock without its queue.
+pub async fn inspect_holders(router: &Router, keys: &Keys, name: &str) -> Result<Vec<LockInfo>> {
+    let lines = run_script(router, &[keys.lock(name)]).await?;
+    Ok(codec::decode_locks(&lines, |key| keys.lock_name(key)).collect())
+}
+
 async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<String>> {
     let keys: Vec<_> = names.iter().flat_map(|name| keys.lock_and_queue(name)).collect();
-    let call = ScriptCall::new(&scripts::INSPECT, &keys, &[]).via(Route::FollowFirstKey);
+    run_script(router, &keys).await
+}
+
+async fn run_script(router: &Router, keys: &[String]) -> Result<Vec<String>> {
+    let call = ScriptCall::new(&scripts::INSPECT, keys, &[]).via(Route::FollowFirstKey);
     match router.eval(&call).await {
         // Without permission for ASKING, a migrating lock is omitted rather than failing the listing.
         Err(error) if matches!(error.cause(), Cause::SlotMigrating(_)) => Ok(Vec::new()),

@@ -345,6 +345,12 @@ impl Backend for RedisBackend {
         self.list(Selection::matching(pattern)).await
     }
 
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.closer.signal().ensure_open()?;
+        self.batcher.flush().await?;
+        inspect::inspect_holders(&self.router, &self.keys, name).await
+    }
+
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.list(Selection::named(name)).await
     }

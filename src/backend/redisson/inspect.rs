@@ -44,6 +44,12 @@ pub async fn inspect(router: &Router, keys: &Keys, selection: Selection) -> Resu
     Ok(locks)
 }
 
+/// Reads one lock without looking for its waiters.
+pub async fn inspect_holders(router: &Router, keys: &Keys, name: &str) -> Result<Vec<LockInfo>> {
+    let lock = read_lock(router, keys, &keys.lock(name), &BTreeSet::new()).await?;
+    Ok(Vec::from_iter(lock))
+}
+
 async fn list_channels(router: &Router, node: &Connection) -> Result<Vec<String>> {
     let mut channels = node.send(&["PUBSUB", "CHANNELS", "redisson_*"]).await?;
     if let Router::Cluster(_) = router {

@@ -317,6 +317,12 @@ impl Backend for RedissonBackend {
         self.list(Selection::matching(pattern)).await
     }
 
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        inspect::inspect_holders(&self.router, &self.keys, name)
+            .await
+            .map_err(|error| self.explain(error))
+    }
+
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.list(Selection::named(name)).await
     }

@@ -175,9 +175,8 @@ async fn repeat(session: Option<Arc<Session>>, lock: Arc<str>) -> Option<Arc<str
 
 /// Returns `false` if a cache still had the lock at the deadline.
 async fn invalidate(session: &Arc<Session>, lock: &Arc<str>) -> Result<bool, LockError> {
-    let info = session.backend.inspect_one(lock).await?;
-    let readers: Vec<_> =
-        info.iter().flat_map(|info| &info.holders).filter(|it| it.is_read).collect();
+    let mut readers = session.backend.holders(lock).await?;
+    readers.retain(|holder| holder.is_read);
     if readers.is_empty() {
         return Ok(true);
     }

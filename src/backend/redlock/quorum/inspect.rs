@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::voting::Members;
-use crate::protocol::{ClientId, LockInfo, Result, Selection, TicketInfo};
+use crate::protocol::{Backend, ClientId, LockInfo, Result, TicketInfo};
 
 /// Lists each lock with the holders that have a majority, and with its longest queue.
-pub async fn inspect(members: &Members, selection: &Selection) -> Result<Vec<LockInfo>> {
-    let responses = members
-        .gather(members.candidates(), |backend| match selection {
-            Selection::Name(name) => backend.inspect_named(name),
-            Selection::Pattern(pattern) => backend.inspect(pattern),
-        })
-        .await;
+pub async fn inspect<'a, F>(
+    members: &'a Members,
+    list: impl Fn(&'a dyn Backend) -> F,
+) -> Result<Vec<LockInfo>>
+where
+    F: Future<Output = Result<Vec<LockInfo>>>,
+{
+    let responses = members.gather(members.candidates(), list).await;
     if responses.replies.len() < members.majority() {
         return Err(members.no_quorum(responses.errors));
     }

@@ -29,7 +29,7 @@ use self::voting::Members;
 use crate::clock::Clock;
 use crate::protocol::{
     Backend, BackendHandle, Capabilities, Check, Closer, Feature, LockInfo, Operation, Reply,
-    Request, Result, Selection, ServerInfo,
+    Request, Result, ServerInfo,
 };
 
 /// Counting semaphores would be unsafe: three servers with two permits each have enough votes to
@@ -118,12 +118,17 @@ impl Backend for Quorum {
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
-        inspect::inspect(&self.members, &Selection::matching(pattern)).await
+        inspect::inspect(&self.members, |backend| backend.inspect(pattern)).await
     }
 
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
-        inspect::inspect(&self.members, &Selection::named(name)).await
+        inspect::inspect(&self.members, |backend| backend.inspect_named(name)).await
+    }
+
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.closer.signal().ensure_open()?;
+        inspect::inspect(&self.members, |backend| backend.inspect_holders(name)).await
     }
 
     async fn server_info(&self) -> Result<Vec<ServerInfo>> {
