@@ -1,12 +1,12 @@
 //! Tells whether a waiter got its lock because the holder's lease expired.
 //!
-//! A grant does not say why the lock became free, so a waiter follows the leases of the holders. It
-//! lists them once it has waited for a while, and again with each recheck shortly before a lease is
+//! A grant does not say why the lock became free, so the head of the queue follows the holders' leases.
+//! It lists them once it has waited for a while, and again with each recheck shortly before a lease is
 //! due to end. A healthy holder has renewed by then, so it costs about one listing per lease. A grant
 //! counts as a takeover if it follows the end of a lease that was not renewed between two listings.
 //!
 //! The listings run in the background and have no timer, and the result is only logged. A takeover
-//! is missed if the waiter came too late for two listings, or the backend reports no leases.
+//! is missed if the waiter reached the head too late for two listings, or the backend reports no leases.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,12 +15,11 @@ use tokio::time::Instant;
 
 use super::OwnedTicket;
 use crate::protocol::timing::RECHECK_INTERVAL;
-use crate::protocol::{LockInfo, TicketId, TicketInfo};
+use crate::protocol::{TicketId, TicketInfo};
 use crate::sync::MutexExt;
 
-/// The waiters ahead may have crashed with the holder, so this many positions follow the leases. Each
-/// starts later than the one ahead by this fraction of a lease, because a listing includes the queue.
-const POSITIONS: u32 = 32;
+/// A wait that is shorter than the lease divided by this lists nothing.
+const FIRST_LISTING_DIVISOR: u32 = 32;
 
 /// Rechecks are batched and listings are not, so a client that waits for more names sends none.
 const MAX_AWAITED_NAMES: usize = 64;
@@ -45,8 +44,6 @@ struct Lease {
     latest_end: Instant,
     /// Whether it has reached the final stretch without a renewal since the previous listing.
     is_running_down: bool,
-    /// Whether no other client waits ahead, which would be the one to take over.
-    is_next: bool,
 }
 
 impl OwnedTicket {
@@ -56,10 +53,8 @@ impl OwnedTicket {
             self.ticket.request.lease.min(MAX_ASSUMED_LEASE),
             Instant::now(),
         );
-        let Some(position) = u32::try_from(position).ok().filter(|it| *it < POSITIONS) else {
-            return;
-        };
-        if now - waiting_since < lease / POSITIONS * (position + 1)
+        if position > 0
+            || now - waiting_since < lease / FIRST_LISTING_DIVISOR
             || self.session.waiting.awaited_names.get() > MAX_AWAITED_NAMES
         {
             return;
@@ -80,12 +75,14 @@ impl OwnedTicket {
             self.ticket.clone(),
         );
         self.session.tasks.spawn(async move {
-            let listing = backend.inspect_named(&ticket.request.lock).await;
+            let listing = backend.holders(&ticket.request.lock).await;
             let mut state = state.lock_unpoisoned();
             match listing {
-                Ok(locks) => {
-                    state.update(Lease::first_to_expire(&locks, &ticket.request.ticket, now))
-                }
+                Ok(holders) => state.update(Lease::first_to_expire(
+                    &holders,
+                    &ticket.request.ticket,
+                    now,
+                )),
                 Err(_) => state.first_to_expire = None,
             }
         });
@@ -95,7 +92,6 @@ impl OwnedTicket {
     pub(super) fn report_takeover(&mut self) {
         if let Some(HolderWatch(state)) = self.holder_watch.take()
             && let Some(lease) = { state.lock_unpoisoned().first_to_expire.take() }
-            && lease.is_next
             && lease.is_running_down
             && lease.earliest_end <= Instant::now()
         {
@@ -133,16 +129,13 @@ impl State {
 
 impl Lease {
     /// Reads the reply to a listing that was requested at `sent_at` for the waiter `own_ticket`.
-    fn first_to_expire(locks: &[LockInfo], own_ticket: &str, sent_at: Instant) -> Option<Self> {
+    fn first_to_expire(holders: &[TicketInfo], own_ticket: &str, sent_at: Instant) -> Option<Self> {
         let is_working = |holder: &&TicketInfo| {
             let id = TicketId::parse(&holder.ticket);
             holder.ticket != own_ticket && id.is_for_work() && !holder.is_signal()
         };
-        let holders = locks.iter().flat_map(|lock| &lock.holders).filter(is_working);
+        let holders = holders.iter().filter(is_working);
         let (left, holder) = holders.filter_map(|it| Some((it.left?, it))).min_by_key(|it| it.0)?;
-
-        let waiters = || locks.iter().flat_map(|lock| &lock.waiters);
-        let ahead = waiters().position(|it| it.ticket == own_ticket).unwrap_or(0);
         // etcd rounds down to seconds, and the others to milliseconds.
         let precision = Duration::from_millis(if left.subsec_nanos() == 0 { 1000 } else { 10 });
         Some(Self {
@@ -150,7 +143,6 @@ impl Lease {
             earliest_end: sent_at + left.saturating_sub(Duration::from_millis(10)),
             latest_end: Instant::now() + left + precision,
             is_running_down: false,
-            is_next: waiters().take(ahead).all(|it| it.client == holder.client),
         })
     }
 }
