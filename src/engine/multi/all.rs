@@ -19,7 +19,7 @@ use crate::engine::local::claim::Claim;
 use crate::engine::reentry::part::GuardPart;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::error::LockError;
-use crate::protocol::{ALL_PERMITS, Kind};
+use crate::protocol::{ALL_PERMITS, Kind, TicketId, TicketInfo};
 
 /// The most names in one atomic request, which blocks the server while it runs.
 const MAX_ATOMIC_NAMES: usize = 8192;
@@ -33,7 +33,7 @@ const INITIAL_BACKOFF_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for write locks, which keep the lookups of every cache waiting.
 const WRITE_BACKOFF_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// How many write locks are queued for at once, and how long the first batch waits for each grant.
+/// How many write locks are queued for at once, and how long each may take after the previous one.
 const MAX_CONCURRENT_WRITES: usize = 256;
 const CACHE_RELEASE_TIME: Duration = Duration::from_millis(200);
 
@@ -70,13 +70,12 @@ impl Member<'_> {
     }
 }
 
-/// How long an acquire waits while it holds other names. Each time counts from the backend's reply,
-/// and grows whenever it was too short, so that neither distance nor slow holders starve the acquire.
+/// How long a pass waits for one name while it holds others.
+#[derive(Clone, Copy)]
 struct Backoff {
-    /// For the next name in order.
+    /// It counts from the backend's reply, and grows whenever it was too short, so that neither
+    /// distance nor slow holders starve the acquire.
     timeout: Duration,
-    /// For the next grant of a batch, which is out of order.
-    batch_timeout: Duration,
     /// Otherwise it does not wait at all while it has permits, which others could be using.
     keeps_permits: bool,
 }
@@ -141,11 +140,10 @@ async fn run_passes(
     let mut backoff = Backoff {
         // Jitter keeps two deadlocked multi-locks from backing off in step.
         timeout: timeout.mul_f64(1.0 + fastrand::f64() / 4.0),
-        batch_timeout: CACHE_RELEASE_TIME,
         keeps_permits: false,
     };
     loop {
-        match acquire_in_order(partial, members, cutoff, &mut backoff).await? {
+        match acquire_in_order(partial, members, cutoff, backoff).await? {
             Pass::Complete => {
                 let views: Vec<_> = partial.parts.iter().map(|it| it.view().clone()).collect();
                 let views: Vec<_> = views.iter().collect();
@@ -195,7 +193,7 @@ async fn acquire_in_order(
     partial: &mut Partial,
     members: &[Member<'_>],
     cutoff: Option<Instant>,
-    backoff: &mut Backoff,
+    backoff: Backoff,
 ) -> Result<Pass, LockError> {
     let deadline = cutoff.unwrap_or_else(Instant::now);
     loop {
@@ -235,13 +233,7 @@ async fn acquire_in_order(
             .transpose()?
         };
         match in_time {
-            Some(Some(part)) => {
-                // The holders of the other names are probably as slow as this one's.
-                if partial.parts.len() > 1 || backoff.keeps_permits {
-                    backoff.batch_timeout = backoff.batch_timeout.max(started.elapsed());
-                }
-                partial.push(part);
-            }
+            Some(Some(part)) => partial.push(part),
             Some(None) => return Ok(Pass::TimedOut),
             None => {
                 // Keep the queue position: holding nothing, this wait cannot be part of a deadlock.
@@ -278,7 +270,7 @@ async fn add_available(
     partial: &mut Partial,
     members: &[Member<'_>],
     cutoff: Option<Instant>,
-    backoff: &mut Backoff,
+    backoff: Backoff,
 ) {
     match cutoff {
         Some(cutoff) if are_writes(members) => {
@@ -294,26 +286,53 @@ async fn add_cached_prefix(
     partial: &mut Partial,
     members: &[Member<'_>],
     cutoff: Instant,
-    backoff: &mut Backoff,
+    backoff: Backoff,
 ) {
     for window in members.chunks(MAX_CONCURRENT_WRITES) {
         tracing::trace!(count = window.len(), "queueing for a batch of write locks");
-        let patience = backoff.batch_timeout + partial.round_trip();
+        let round_trip = partial.round_trip();
         let mut waits = FuturesUnordered::new();
         for (index, member) in window.iter().enumerate() {
             waits.push(member.provisionally(cutoff).map(move |part| (index, part)));
         }
         let mut parts: Vec<_> = window.iter().map(|_| None).collect();
-        while let Ok(Some((index, part))) =
-            partial.hold_during(timeout(patience, waits.next())).await
-        {
+        while let Some(gap) = parts.iter().position(Option::is_none) {
+            let grant = async {
+                tokio::select! {
+                    biased;
+                    grant = waits.next() => grant,
+                    () = stalled(window[gap].entry, round_trip, backoff) => None,
+                }
+            };
+            let Some((index, part)) = partial.hold_during(grant).await else {
+                break;
+            };
             parts[index] = part;
         }
         if !partial.push_prefix(parts) {
-            backoff.batch_timeout *= 2;
             return;
         }
     }
+}
+
+/// Completes when a batch has waited long enough for a grant. `gap` is its first missing name.
+///
+/// Another writer may be waiting for this batch, so it gets little time, and never more. A cache that
+/// polls, loads or is far away only needs longer, and gets as long as a name in order would.
+async fn stalled(gap: &LockEntry, round_trip: Duration, backoff: Backoff) {
+    let backend = &gap.session().backend;
+    let is_cache = |holder: &TicketInfo| TicketId::parse(&holder.ticket).is_for_cache();
+    let held_by_others = async {
+        sleep(CACHE_RELEASE_TIME + round_trip).await;
+        while backend.holders(&gap.name).await.is_ok_and(|it| it.iter().all(is_cache)) {
+            sleep(CACHE_RELEASE_TIME).await;
+        }
+    };
+    let _ = timeout(
+        backoff.timeout + round_trip + backend.event_delay(),
+        held_by_others,
+    )
+    .await;
 }
 
 /// The number of concurrent attempts doubles, so at most half of them are wasted.
