@@ -186,11 +186,9 @@ impl Backend for PostgresBackend {
         !self.closer.signal().is_closed() && self.connection.info().is_some()
     }
 
+    /// The holder may be behind a pooler, even if this client is not.
     fn event_delay(&self) -> Duration {
-        match self.connection.info() {
-            Some(info) if !info.is_direct => maintenance::POLL_INTERVAL,
-            _ => Duration::ZERO,
-        }
+        maintenance::POLL_INTERVAL
     }
 
     fn close(&self) {

@@ -10,6 +10,7 @@ use crate::Result;
 use crate::relay::FailingProxy;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::service::Service;
+use crate::support::time::with_timeout;
 
 /// An `ErrorResponse`, followed by `ReadyForQuery`.
 fn error_response(state: &str, message: &str) -> Vec<u8> {
@@ -93,4 +94,30 @@ async fn listens_through_a_tcp_proxy_and_with_session_pooling_declared() -> Resu
         assert_eq!(proxy.captured(), 1, "{options}");
     }
     Ok(())
+}
+
+/// A writer that leaves the queue between two polls needs seconds for each key.
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn direct_writer_waits_for_the_poll_of_a_pooled_cache() -> Result {
+    let server = Service::postgres();
+    let pool = Service::pgbouncer(&server);
+    let reads = Client::connect(pool.url()).await?.cache("c", 200);
+    let writes = Client::connect(server.url()).await?.cache::<()>("c", 1);
+    let keys = Vec::from_iter((0..200).map(|key| key.to_string()));
+    let load = async |keys: Vec<String>| anyhow::Ok(keys.into_iter().map(|key| (key, ())));
+    reads.get_many_with(&keys, load).await?;
+
+    let (singles, batch) = keys.split_at(6);
+    let one_by_one = async {
+        for key in singles {
+            writes.write(key).await?.unlock().await?;
+        }
+        anyhow::Ok(())
+    };
+    with_timeout("the writes", one_by_one).await?;
+    Ok(with_timeout("the batch", writes.write_all(batch).lock())
+        .await?
+        .unlock()
+        .await?)
 }

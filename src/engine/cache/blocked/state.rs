@@ -99,7 +99,7 @@ pub struct Listing {
     pub waiters: Vec<TicketInfo>,
     pub sent_at: Instant,
     pub received_at: Instant,
-    /// How long a live holder may take to hear of a waiter, assuming that it connects as we do.
+    /// How long a live holder may take to hear of a waiter.
     pub event_delay: Duration,
 }
 
