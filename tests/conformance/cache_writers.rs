@@ -204,3 +204,27 @@ async fn disconnect_does_not_count_as_a_waiting_writer() -> Result {
     );
     Ok(())
 }
+
+/// The first load blocks its thread, so it cannot be cancelled, and fails after the write.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lookup_after_a_write_does_not_share_an_earlier_error() -> Result {
+    let (cache, _, other) = setup(8).await;
+    let (cache, (report, started)) = (cache.lease(5 * SECOND), oneshot::channel());
+    let (resume, resumed) = oneshot::channel::<()>();
+    let no_row = async move {
+        let _ = report.send(());
+        let _ = tokio::task::block_in_place(|| resumed.blocking_recv());
+        Err("no such row")
+    };
+    let second = async {
+        started.await?;
+        other.rw_lock("c:a").write().await?.unlock().await?;
+        let lookup = cache.get_with("a", async || Ok::<_, &str>(1));
+        anyhow::Ok(tokio::join!(biased; lookup, async { drop(resume) }).0)
+    };
+    let both = async { tokio::join!(cache.get_with("a", || no_row), second) };
+    let (first, second) = with_timeout_after("the lookups", 6 * SECOND, both).await;
+    assert!(first.is_err());
+    assert_eq!(second?.ok().as_deref(), Some(&1));
+    Ok(())
+}

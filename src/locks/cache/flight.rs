@@ -283,6 +283,13 @@ impl<T> FlightLeader<T> {
         true
     }
 
+    /// Shares the error of `load`, if a value would be shared: "no such row" can be stale too.
+    pub fn fail(&self, error: Option<SharedError>, load: Arc<Load>) {
+        if !self.is_replaced() && self.close_with_value(|| ()) {
+            self.finish(Outcome::LoadFailed { error, load });
+        }
+    }
+
     /// Closes the flight if `condition` returns a result. That is atomic with respect to callers who
     /// join or close it. Does nothing if the flight is already closed.
     pub fn close_if<R>(&self, condition: impl FnOnce() -> Option<R>) -> Option<R> {

@@ -99,8 +99,7 @@ impl<T> LoadJob<T> {
             }
             Ok(Err(error)) => {
                 for leader in self.leaders() {
-                    let (error, load) = (share(&error), self.scope.load.clone());
-                    leader.finish(Outcome::LoadFailed { error, load });
+                    leader.fail(share(&error), self.scope.load.clone());
                 }
                 return Ok(Err(error));
             }
