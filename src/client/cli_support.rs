@@ -64,7 +64,8 @@ pub async fn find_lock(client: &Client, name: &str) -> Result<Option<LockInfo>, 
     validate::pattern(name)?;
     let session = client.session();
     session.ensure_open()?;
-    Ok(session.with_retry(|backend| backend.inspect_one(name)).await?)
+    let lock = session.with_retry(|backend| backend.inspect_one(name)).await?;
+    Ok(lock.and_then(LockInfo::without_signals))
 }
 
 pub fn slot_record(client: &Client, job: &str) -> SlotRecord {

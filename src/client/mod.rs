@@ -221,7 +221,8 @@ impl Client {
     pub async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>, LockError> {
         validate::pattern(pattern)?;
         self.session().ensure_open()?;
-        Ok(self.session().with_retry(|backend| backend.inspect(pattern)).await?)
+        let locks = self.session().with_retry(|backend| backend.inspect(pattern)).await?;
+        Ok(locks.into_iter().filter_map(LockInfo::without_signals).collect())
     }
 
     /// Revokes the tickets that hold the lock in the snapshot `seen`. Their guards are lost.

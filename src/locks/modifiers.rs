@@ -150,7 +150,8 @@ impl Lock {
 
     /// Reports the number of waiters ahead in the queue, on joining it and then every few seconds.
     ///
-    /// Holders are not counted. `callback` must not block. This disables local handoff.
+    /// Holders are not counted, but the messages that caches send through the queue can be. `callback`
+    /// must not block. This disables local handoff.
     ///
     /// # Examples
     ///

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Serialize, Serializer};
 
-use super::{ALL_PERMITS, TicketId};
+use super::{ALL_PERMITS, TicketId, signal};
 use crate::owner::Owner;
 
 /// A snapshot of a lock's holders and waiters. Times are serialized as milliseconds.
@@ -53,12 +53,18 @@ pub struct TicketInfo {
     pub left: Option<Duration>,
 }
 
-/// Starts the label of a ticket that only carries a message from one client to another.
-pub(super) const SIGNAL_PREFIX: &str = "lockwright:";
+impl LockInfo {
+    /// Removes the signals, which no task holds or waits with. Returns `None` if nothing else is left.
+    pub(crate) fn without_signals(mut self) -> Option<Self> {
+        self.holders.retain(|holder| !holder.is_signal());
+        self.waiters.retain(|waiter| !waiter.is_signal());
+        (self.is_paused || !self.holders.is_empty() || !self.waiters.is_empty()).then_some(self)
+    }
+}
 
 impl TicketInfo {
     pub(crate) fn is_signal(&self) -> bool {
-        self.label.as_deref().is_some_and(|label| label.starts_with(SIGNAL_PREFIX))
+        self.label.as_deref().is_some_and(signal::is_signal)
     }
 
     /// Describes a waiter from its stored fields. The storage formats encode "no owner" as an empty

@@ -26,6 +26,7 @@ mod pending;
 mod reply;
 mod request;
 mod selection;
+pub mod signal;
 mod stored_owner;
 mod strings;
 mod ticket_id;

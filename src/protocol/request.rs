@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::inspect::SIGNAL_PREFIX;
+use super::signal::is_signal;
 use super::{ALL_PERMITS, HANDOFF_LEASE, TicketId, generation, kept_ticket, ticket_number, volume};
 
 /// The lock primitive that a request belongs to.
@@ -142,7 +142,7 @@ impl Request {
         self.lock.starts_with(volume::PREFIX)
             || self.lock.starts_with(generation::PREFIX)
             || id.is_for_cache()
-            || id.label().is_some_and(|label| label.starts_with(SIGNAL_PREFIX))
+            || id.label().is_some_and(|label| is_signal(&label))
     }
 
     /// Returns whether the lease is too short for the default waiter timeouts.

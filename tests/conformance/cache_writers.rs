@@ -4,12 +4,12 @@ use std::future::pending;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use lockwright::{LockError, Owner};
-use tokio::sync::oneshot;
+use lockwright::{Client, LockError, Owner};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::cache_support::{get, is_timeout, setup, timed, try_get};
-use crate::clients::wait_until_no_locks;
+use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::Backend;
 use crate::support::logs;
 use crate::support::time::{with_timeout, with_timeout_after};
@@ -76,19 +76,29 @@ async fn load_that_may_read_through_gives_way_sooner() -> Result {
     Ok(())
 }
 
-/// The load ends only once the writer has seen several of its answers.
+/// Returns how many tickets are ahead of a new reader.
+async fn queue_length(client: &Client, name: &str) -> u64 {
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let read = client.rw_lock(name).read().on_wait(move |ahead| _ = report.send(ahead));
+    tokio::select! {
+        _ = read.lock() => 0,
+        Some(ahead) = reports.recv() => ahead,
+    }
+}
+
+/// The load ends only once its answers have been seen in the queue, where `inspect` hides them.
 pub async fn live_load_answers_a_waiting_writer(backend: &Backend) -> Result {
     let [reader, writer] = backend.clients().await;
     let (cache, mut write) = (reader.cache("c", 8), None);
     let load = async {
         write = Some(tokio::spawn(writer.rw_lock("c:a").write().lock()));
-        let mut answers = std::collections::BTreeSet::new();
-        while answers.len() < 2 {
-            let waiters = writer.inspect("c:a").await?.into_iter().flat_map(|lock| lock.waiters);
-            let is_answer =
-                |it: &lockwright::TicketInfo| it.label.as_deref() == Some("lockwright:loading");
-            answers.extend(waiters.filter(is_answer).map(|waiter| waiter.ticket));
-            sleep(10 * MILLI).await;
+        let mut answers = 0;
+        while answers < 2 {
+            wait_for_waiters(&writer, "c:a", 1).await;
+            answers += u32::from(queue_length(&writer, "c:a").await > 1);
+            let mut waiters = writer.inspect("c:a").await?.into_iter().flat_map(|it| it.waiters);
+            assert!(waiters.all(|waiter| waiter.label.is_none()));
+            sleep(250 * MILLI).await;
         }
         anyhow::Ok(1)
     };

@@ -12,16 +12,14 @@ use super::timing::{POLL_INTERVAL, default_lease};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
+use crate::protocol::signal::ANSWER;
 use crate::protocol::{Feature, Kind, TicketInfo, TicketTags};
-
-/// The label with which a load tells a waiting writer that it is making progress.
-const ANSWER: &str = "lockwright:loading";
 
 pub struct Signal {
     pub lock: Arc<str>,
     /// The kind that the sender waits for. On ZooKeeper, it selects the queue.
     pub kind: Kind,
-    /// It starts with `lockwright:`.
+    /// One of those in [`protocol::signal`](crate::protocol::signal).
     pub label: Arc<str>,
 }
 
