@@ -9,7 +9,7 @@ use lockwright::{Cache, Client, LoadError, Lock, LockError, Owner};
 use tokio::sync::Barrier;
 use tokio::time::sleep;
 
-use crate::cache_support::{Counter, get, is_timeout, setup, timed, try_get};
+use crate::cache_support::{Counter, get, is_timeout, queue_length, setup, timed, try_get};
 use crate::clients::wait_until_no_locks;
 use crate::harness::Backend;
 use crate::support::logs;
@@ -208,4 +208,24 @@ async fn lookup_waits_for_a_slow_write_if_there_is_no_cycle() -> Result {
         "{results:?}"
     );
     Ok(())
+}
+
+/// A write waits for the first of two names, and passes on the probe of a job that waits for it.
+#[tokio::test(start_paused = true)]
+async fn probe_goes_only_to_the_awaited_name_and_is_not_listed() -> Result {
+    let (cache, client, other) = setup(8).await;
+    let _guards = (client.lock("x").await?, client.lock("y").await?);
+    let write = other.rw_lock("c:a").write().await?.with(|_| other.lock_all(["x", "y"]).lock());
+    let job = || client.lock("job").with(|_| get(&cache, "a", 1, MILLI));
+    let check = async {
+        sleep(4500 * MILLI).await;
+        assert_eq!(client.inspect("x").await?[0].waiters.len(), 1);
+        assert_eq!(queue_length(&other, "x").await, 2);
+        assert_eq!(queue_length(&other, "y").await, 0);
+        Ok(())
+    };
+    tokio::select! {
+        _ = async { tokio::join!(write, job(), job()) } => panic!("the write should wait"),
+        result = check => result,
+    }
 }

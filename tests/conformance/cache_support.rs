@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockwright::{Cache, Client, LoadError, LockError};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::Backend;
@@ -64,4 +65,14 @@ pub async fn timed<T>(future: impl Future<Output = T>) -> (T, u64) {
 
 pub fn is_timeout(result: &Lookup) -> bool {
     matches!(result, Err(LoadError::Lock(LockError::TimedOut { .. })))
+}
+
+/// Returns how many tickets are ahead of a new reader, signals included.
+pub async fn queue_length(client: &Client, name: &str) -> u64 {
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let read = client.rw_lock(name).read().on_wait(move |ahead| _ = report.send(ahead));
+    tokio::select! {
+        _ = read.lock() => 0,
+        Some(ahead) = reports.recv() => ahead,
+    }
 }

@@ -4,11 +4,11 @@ use std::future::pending;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use lockwright::{Client, LockError, Owner};
-use tokio::sync::{mpsc, oneshot};
+use lockwright::{LockError, Owner};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::cache_support::{get, is_timeout, setup, timed, try_get};
+use crate::cache_support::{get, is_timeout, queue_length, setup, timed, try_get};
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::Backend;
 use crate::support::logs;
@@ -74,16 +74,6 @@ async fn load_that_may_read_through_gives_way_sooner() -> Result {
     let (load, ((), waited)) = tokio::join!(get(&cache, "a", 1, HOUR), write);
     assert_eq!((*load?, waited, cache.entry_count()), (1, 5, 0));
     Ok(())
-}
-
-/// Returns how many tickets are ahead of a new reader.
-async fn queue_length(client: &Client, name: &str) -> u64 {
-    let (report, mut reports) = mpsc::unbounded_channel();
-    let read = client.rw_lock(name).read().on_wait(move |ahead| _ = report.send(ahead));
-    tokio::select! {
-        _ = read.lock() => 0,
-        Some(ahead) = reports.recv() => ahead,
-    }
 }
 
 /// The load ends only once its answers have been seen in the queue, where `inspect` hides them.

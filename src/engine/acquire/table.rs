@@ -168,6 +168,11 @@ impl LockEntry {
         self.session().capabilities().supports(feature)
     }
 
+    /// Returns whether a task of this client waits in the backend's queue.
+    pub fn is_queued(&self) -> bool {
+        self.waiters.is_queued()
+    }
+
     pub fn owners(&self) -> &Owners {
         self.owners.get_or_init(Box::default)
     }

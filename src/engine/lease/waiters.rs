@@ -1,7 +1,7 @@
 //! What one client's waiters for one lock share: who rechecks, and whether the backend responds.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering::AcqRel};
+use std::sync::atomic::{AtomicUsize, Ordering::AcqRel, Ordering::Acquire};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -60,6 +60,10 @@ impl Waiters {
             waiters: self,
             awaited_names,
         }
+    }
+
+    pub fn is_queued(&self) -> bool {
+        self.queued.load(Acquire) > 0
     }
 
     /// Returns how long a ticket can postpone its recheck, or `None` if it should send one now.

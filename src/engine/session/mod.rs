@@ -6,7 +6,7 @@
 //! | [`registry`] | Numbers the tickets, and lists those that the backend may know |
 //! | [`link`] | Whether requests can be sent, and how long they are retried |
 //! | [`events`] | Passes the backend's events to their tickets |
-//! | [`waiting`] | What the waiters for all names share |
+//! | [`waiting`], [`probes`] | What the waiters for all names share |
 //! | [`renewal`], [`standby`], [`deadlines`] | Extending holds, and ending them on time |
 //! | [`release`] | Releases that survive cancellation and outages |
 //! | [`tasks`] | The client's own tasks |
@@ -15,6 +15,7 @@
 pub mod deadlines;
 pub mod events;
 pub mod link;
+mod probes;
 pub mod registry;
 pub mod release;
 pub mod renewal;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use self::link::{Link, Location};
+use self::probes::ProbeListings;
 use self::registry::Registry;
 use self::release::{ReleaseAttempts, Releases};
 use self::renewal::{EarlyRenewal, Renewals};
@@ -60,6 +62,7 @@ pub struct Session {
     pub(in crate::engine) renewals: Renewals,
     pub standby: Standby,
     releases: Releases,
+    probes: ProbeListings,
     pub tasks: Tasks,
     pub shutdown: Shutdown,
     failures: FailureLog,
@@ -90,6 +93,7 @@ impl Session {
             renewals,
             standby: Standby::new(),
             releases,
+            probes: ProbeListings::default(),
             tasks: Tasks::new(shutdown.lifecycle().clone()),
             shutdown,
             failures: FailureLog::default(),

@@ -10,8 +10,7 @@
 //!
 //! Some waits pass nothing on: those under a bare guard, in a load, on behalf of a caller in another
 //! process, for a semaphore or for any one of several locks, in a polling client, and in older
-//! clients. A multi-lock passes probes on to its first names only. A cycle through such a wait lasts
-//! until the load's limit or the lookup's deadline.
+//! clients. A cycle through such a wait lasts until the load's limit or the lookup's deadline.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -23,16 +22,18 @@ use tokio::time::{Instant, sleep};
 
 use super::store::hash;
 use crate::engine::cache_timing::{MIN_CYCLE_TIME, PROBE_INTERVAL};
-use crate::engine::{Frames, GuardView, LockEntry, MAX_CONCURRENT_REQUESTS, Signal, Signals};
+use crate::engine::{
+    Acquire, Frames, GuardView, LockEntry, LockOptions, MAX_CONCURRENT_REQUESTS, Signal, Signals,
+};
 use crate::locks::lock::Lock;
+use crate::protocol::signal::PROBE_PREFIX;
 use crate::protocol::{Feature, Kind};
-
-const LABEL_PREFIX: &str = "lockwright:probe:";
 
 /// A probe that waits for a lock of the caller.
 struct Probe {
     label: Arc<str>,
     held: Arc<str>,
+    listed_at: Instant,
 }
 
 /// Completes if waiting for the read lock `key` is a deadlock, with the caller's lock in that cycle.
@@ -44,14 +45,19 @@ pub async fn detect(key: &LockEntry) -> Arc<str> {
 }
 
 async fn chase(key: &LockEntry) -> Arc<str> {
-    let own = Arc::<str>::from(format!("{LABEL_PREFIX}{:016x}", hash(&key.name)));
+    let own = Arc::<str>::from(format!("{PROBE_PREFIX}{:016x}", hash(&key.name)));
     let (started, mut signals) = (Instant::now(), Signals::new(key.session()));
     loop {
         signals.keep_until(Instant::now() + PROBE_INTERVAL).await;
         let held = awaited_locks();
         let mut labels = BTreeSet::from_iter(held.first().map(|_| own.clone()));
-        for Probe { label, held } in probes_for(held).await {
-            if label == own && started.elapsed() >= MIN_CYCLE_TIME {
+        for Probe {
+            label,
+            held,
+            listed_at,
+        } in probes_for(held).await
+        {
+            if label == own && listed_at - started >= MIN_CYCLE_TIME {
                 return held;
             }
             labels.extend(Some(label).filter(|label| *label > own));
@@ -85,22 +91,37 @@ impl Lock {
     async fn relay(&self) -> Infallible {
         let mut signals = Signals::new(self.session());
         loop {
-            let mut held = awaited_locks();
-            // A callee that waits for its sibling would find the probes that it has passed on.
-            held.retain(|view| self.names().all(|name| name != view.name()));
-            let labels = BTreeSet::from_iter(probes_for(held).await.into_iter().map(|it| it.label));
-            let mut relayed = Vec::new();
-            let awaited = self.members().filter(|(_, options)| !options.kind.is_semaphore());
-            for (entry, options) in awaited.take(MAX_CONCURRENT_REQUESTS) {
-                relayed.extend(labels.iter().map(|label| Signal {
-                    lock: entry.name.clone(),
-                    kind: options.kind,
-                    label: label.clone(),
-                }));
-            }
-            signals.replace(relayed).await;
+            signals.replace(self.probes_to_relay().await).await;
             signals.keep_until(Instant::now() + PROBE_INTERVAL).await;
         }
+    }
+
+    async fn probes_to_relay(&self) -> Vec<Signal> {
+        if self.awaited_members().next().is_none() {
+            return Vec::new();
+        }
+        let mut held = awaited_locks();
+        // A callee that waits for its sibling would find the probes that it has passed on.
+        held.retain(|view| self.names().all(|name| name != view.name()));
+        let labels = BTreeSet::from_iter(probes_for(held).await.into_iter().map(|it| it.label));
+        let mut relayed = Vec::new();
+        for (entry, options) in self.awaited_members().take(MAX_CONCURRENT_REQUESTS) {
+            relayed.extend(labels.iter().map(|label| Signal {
+                lock: entry.name.clone(),
+                kind: options.kind,
+                label: label.clone(),
+            }));
+        }
+        relayed
+    }
+
+    /// Leaves out the names that a multi-lock has not reached, which a probe would acquire.
+    fn awaited_members(&self) -> impl Iterator<Item = (&Arc<LockEntry>, &LockOptions)> {
+        let is_single = self.names().nth(1).is_none();
+        self.members().filter(move |(entry, options)| {
+            !options.kind.is_semaphore()
+                && (is_single || entry.is_queued() || Acquire::new(options).is_reentry(entry))
+        })
     }
 }
 
@@ -119,22 +140,17 @@ async fn probes_for(held: Vec<GuardView>) -> Vec<Probe> {
     stream::iter(listings).buffered(MAX_CONCURRENT_REQUESTS).concat().await
 }
 
-/// After an error, the wait itself reports or outlasts the outage.
 async fn probes_behind(view: &GuardView) -> Vec<Probe> {
     let Some((holder, _)) = view.holder() else {
         return Vec::new();
     };
-    let ticket = view.ticket();
-    let mut locks = holder.session.backend.inspect_named(&holder.name).await.unwrap_or_default();
-    // On ZooKeeper, each kind of lock has its own queue.
-    locks.retain(|lock| lock.holders.iter().any(|it| *it.ticket == *ticket.request.ticket));
-    let labels = locks
-        .into_iter()
-        .flat_map(|lock| lock.waiters)
-        .filter_map(|waiter| waiter.label);
-    let probe = |label: String| Probe {
-        label: label.into(),
+    let listing = holder.session.list_probes(&holder.name, PROBE_INTERVAL);
+    let listed_at = listing.sent_at;
+    let labels = listing.labels_behind(&view.ticket().request.ticket).await;
+    let probe = |label| Probe {
+        label,
         held: holder.name.clone(),
+        listed_at,
     };
-    labels.filter(|label| label.starts_with(LABEL_PREFIX)).map(probe).collect()
+    labels.into_iter().map(probe).collect()
 }
