@@ -9,6 +9,7 @@
 //! | [`waiting`], [`probes`] | What the waiters for all names share |
 //! | [`renewal`], [`standby`], [`deadlines`] | Extending holds, and ending them on time |
 //! | [`release`] | Releases that survive cancellation and outages |
+//! | [`window`] | Bounds the requests that caches have in flight |
 //! | [`tasks`] | The client's own tasks |
 //! | [`shutdown`] | `close`, and the exit of the program |
 
@@ -25,6 +26,7 @@ pub mod standby;
 pub mod tasks;
 pub mod ticket;
 pub mod waiting;
+pub mod window;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +43,11 @@ use self::standby::Standby;
 use self::tasks::Tasks;
 use self::ticket::Ticket;
 use self::waiting::{AcquireObserver, Waiting};
+use self::window::Windows;
 use crate::error::LockError;
-use crate::protocol::{Backend, Capabilities, Kind, PendingReply, Request, Result, TicketTags};
+use crate::protocol::{
+    Backend, BackendError, Capabilities, Kind, PendingReply, Request, Result, TicketTags,
+};
 use crate::telemetry::{FailureLog, SkipLog, TakeoverLog};
 
 pub struct SessionConfig {
@@ -62,6 +67,7 @@ pub struct Session {
     pub(in crate::engine) renewals: Renewals,
     pub standby: Standby,
     releases: Releases,
+    windows: Windows,
     probes: ProbeListings,
     pub tasks: Tasks,
     pub shutdown: Shutdown,
@@ -93,6 +99,7 @@ impl Session {
             renewals,
             standby: Standby::new(),
             releases,
+            windows: Windows::default(),
             probes: ProbeListings::default(),
             tasks: Tasks::new(shutdown.lifecycle().clone()),
             shutdown,
@@ -127,6 +134,19 @@ impl Session {
         F: Future<Output = Result<T>>,
     {
         self.link.with_retry(call)
+    }
+
+    /// Like [`with_retry`](Self::with_retry), but counts from the first error, because the wait for the
+    /// [`window`] is no outage.
+    pub async fn with_retry_in_window<T, F>(&self, call: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        match call().await {
+            Err(BackendError::Transient(_)) => {}
+            result => return result,
+        }
+        Box::pin(self.with_retry(|_| call())).await
     }
 
     /// Creates and registers a ticket. Nothing is sent yet.
