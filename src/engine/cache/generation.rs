@@ -23,6 +23,7 @@ use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::renewal::renew;
 use crate::engine::session::ticket::{Standing, Ticket};
+use crate::engine::session::window::Priority;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::{Cause, Kind, TicketTags, generation};
 use crate::sync::MutexExt;
@@ -251,7 +252,7 @@ impl Refresh {
         // A connection that was established meanwhile, as to another node of a cluster, would
         // otherwise keep the waiting loads out of the cache.
         if let Refreshed::Acquired(hold) = &result {
-            let _ = hold.revalidate().await;
+            let _ = hold.revalidate(Priority::Immediate).await;
         }
         let Some(owner) = self.owner.upgrade() else {
             return;
@@ -295,11 +296,13 @@ impl Refresh {
             owner: None,
             volume_lease: self.lease,
             lease: COVERED_LEASE,
+            priority: Priority::Immediate,
         };
         let result = match self.volumes.try_read(session, read, role).await {
-            Covered::Granted(hold) => Ok(Some(hold)),
-            Covered::Busy => Ok(None),
-            Covered::Unavailable => {
+            Err(error) => Err(error),
+            Ok(Covered::Granted(hold)) => Ok(Some(hold)),
+            Ok(Covered::Busy) => Ok(None),
+            Ok(Covered::Unavailable) => {
                 let tags = TicketTags {
                     is_for_cache: true,
                     ..TicketTags::default()

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::release::release;
-use crate::engine::session::renewal::apply_renewal;
+use crate::engine::session::renewal::{apply_renewal, confirm};
 use crate::engine::session::ticket::{Standing, Ticket};
+use crate::engine::session::window::Priority;
 use crate::error::LockError;
 use crate::protocol::{BackendError, Feature, Operation, Reply};
 
@@ -42,16 +43,16 @@ impl CachedRead {
     }
 
     /// Renews the hold until it is known to be either valid or invalid.
-    pub fn revalidate(&self) -> impl Future<Output = Result<(), LockError>> + Send + use<> {
+    pub fn revalidate(
+        &self,
+        priority: Priority,
+    ) -> impl Future<Output = Result<(), LockError>> + Send + use<> {
         let (session, ticket) = (self.session.clone(), self.ticket.clone());
         async move {
             while ticket.standing() == Standing::Unconfirmed {
-                let (lock, sent_at) = (&*ticket.request.lock, ticket.now());
+                let lock = &*ticket.request.lock;
                 tracing::trace!(lock, "a cached value is revalidated after a disconnect");
-                let reply = session
-                    .with_retry(|backend| backend.call(Operation::Renew, &ticket.request))
-                    .await?;
-                apply_renewal(&session, &ticket, reply, sent_at);
+                session.with_retry_in_window(|| confirm(&session, &ticket, priority)).await?;
             }
             Ok(())
         }
@@ -65,7 +66,10 @@ pub async fn is_unbroken(
     ticket: &Arc<Ticket>,
 ) -> Result<bool, BackendError> {
     let sent_at = ticket.now();
-    let reply = session.backend.call(Operation::Renew, &ticket.request).await?;
+    let (backend, hold) = (session.backend.clone(), ticket.clone());
+    let renewal = async move { backend.call(Operation::Renew, &hold.request).await };
+    // The caller has waited for the window once, and a writer may be waiting for its new hold.
+    let reply = session.in_window(&ticket.request.lock, Priority::Immediate, renewal).await?;
     apply_renewal(session, ticket, reply, sent_at);
     // A duplicate of the first request can have recreated a revoked hold, with a higher token.
     Ok(matches!(reply, Reply::Granted(grant) if grant.token <= ticket.last_token()))

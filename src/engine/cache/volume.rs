@@ -24,10 +24,13 @@ use tokio::time::Instant;
 use super::timing::REFUSAL_TIME;
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
+use crate::engine::session::renewal::confirm;
+use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::ticket::{Role, SharedDeadline, Ticket};
+use crate::engine::session::window::Priority;
 use crate::owner::Owner;
 use crate::protocol::volume;
-use crate::protocol::{BackendError, Feature, Kind, Request, TicketTags};
+use crate::protocol::{BackendError, Feature, Kind, Request, Result, TicketTags};
 use crate::sync::MutexExt;
 
 /// How many names are tried to find one on a given shard.
@@ -58,6 +61,7 @@ pub struct CoveredRead<'a> {
     pub volume_lease: CacheLease,
     /// The hold's own lease, for which it blocks an older client that knows nothing of volume leases.
     pub lease: Duration,
+    pub priority: Priority,
 }
 
 /// The result of one attempt to acquire a covered hold.
@@ -65,7 +69,7 @@ pub struct CoveredRead<'a> {
 pub enum Covered {
     Granted(OwnedTicket),
     Busy,
-    /// A request has failed, or no volume lease can cover this hold.
+    /// The backend has refused a request, or no volume lease can cover this hold.
     Unavailable,
 }
 
@@ -77,54 +81,79 @@ struct Volume {
     hold: Shared<BoxFuture<'static, Result<Arc<OwnedTicket>, Failure>>>,
 }
 
-#[derive(Clone, Copy)]
+struct HeldVolume {
+    number: u64,
+    ticket: Arc<Ticket>,
+}
+
+#[derive(Clone)]
 struct Failure {
+    error: Option<BackendError>,
     retry_at: Instant,
 }
 
 impl Volumes {
     /// Makes one attempt to read-lock a name under a volume lease. `role` receives that lease.
+    ///
+    /// Only transient errors are returned.
     pub async fn try_read(
         &self,
         session: &Arc<Session>,
         read: CoveredRead<'_>,
-        role: impl FnOnce(Option<Arc<Ticket>>) -> Role,
-    ) -> Covered {
-        let Some((number, volume)) = self.held_volume(session, &read).await else {
-            return Covered::Unavailable;
-        };
-        let ticket = session.registry.register(&TicketTags::default(), |id| {
-            let id = volume::covered_ticket(&id, read.cache, number);
-            Request {
-                owner: read.owner.map(Owner::encoded),
-                ..Request::new(read.lock.clone(), id.into(), Kind::Read, 1, read.lease)
-            }
-        });
-        ticket.set_role(role(Some(volume)));
-        match OwnedTicket::new(session.clone(), ticket).attempt().await {
-            Ok(Some(hold)) if hold.ticket.is_held() => Covered::Granted(hold),
-            Ok(None) => Covered::Busy,
-            _ => Covered::Unavailable,
+        role: impl Fn(Option<Arc<Ticket>>) -> Role,
+    ) -> Result<Covered> {
+        match self.attempt(session, &read, role).await {
+            Err(BackendError::Permanent(_)) => Ok(Covered::Unavailable),
+            result => result,
         }
     }
 
-    /// Returns the number and the ticket of the volume lease that can cover `read`.
+    async fn attempt(
+        &self,
+        session: &Arc<Session>,
+        read: &CoveredRead<'_>,
+        role: impl Fn(Option<Arc<Ticket>>) -> Role,
+    ) -> Result<Covered> {
+        while let Some(volume) = self.held_volume(session, read).await? {
+            let request = read.request(session.clone(), role(Some(volume.ticket.clone())), volume);
+            let Some(sent) = session.in_window(read.lock, read.priority, request).await? else {
+                continue;
+            };
+            return Ok(match sent.claim_attempt().await? {
+                Some(hold) if hold.ticket.is_held() => Covered::Granted(hold),
+                Some(_) => Covered::Unavailable,
+                None => Covered::Busy,
+            });
+        }
+        Ok(Covered::Unavailable)
+    }
+
+    /// Returns the volume lease that can cover `read`.
     async fn held_volume(
         &self,
         session: &Arc<Session>,
         read: &CoveredRead<'_>,
-    ) -> Option<(u64, Arc<Ticket>)> {
+    ) -> Result<Option<HeldVolume>> {
         let has_own_leases = session.capabilities().supports(Feature::PerLockLeases);
         if !has_own_leases || read.volume_lease.usual >= read.lease {
-            return None;
+            return Ok(None);
         }
-        let Volume { number, hold, .. } = self.volume_for(session, read.lock, read.volume_lease)?;
-        let volume = hold.await.ok()?;
-        // If the server has restarted, the load would lose its lock at the next renewal.
-        if volume.ticket.needs_revalidation() {
-            volume.renew(None).await.ok()?;
+        loop {
+            let Some(Volume { number, hold, .. }) =
+                self.volume_for(session, read.lock, read.volume_lease)
+            else {
+                return Ok(None);
+            };
+            let ticket = match hold.await {
+                Ok(hold) => hold.ticket.clone(),
+                Err(failure) => return failure.error.map_or(Ok(None), Err),
+            };
+            if !ticket.needs_revalidation() {
+                return Ok(ticket.is_held().then_some(HeldVolume { number, ticket }));
+            }
+            // If the server has restarted, the load would lose its lock at the next renewal.
+            confirm(session, &ticket, read.priority).await?;
         }
-        volume.ticket.is_held().then(|| (number, volume.ticket.clone()))
     }
 
     fn volume_for(&self, session: &Arc<Session>, lock: &str, lease: CacheLease) -> Option<Volume> {
@@ -154,7 +183,7 @@ impl Volumes {
             name,
             lease,
             hold: task
-                .map(|result| result.unwrap_or_else(|_| Err(Failure::after(Duration::ZERO))))
+                .map(|result| result.unwrap_or_else(|_| Err(Failure::new(None))))
                 .boxed()
                 .shared(),
         });
@@ -162,9 +191,42 @@ impl Volumes {
     }
 }
 
+impl CoveredRead<'_> {
+    /// Returns the request for the window. It sends nothing if `volume` is no longer trusted by then.
+    fn request(
+        &self,
+        session: Arc<Session>,
+        role: Role,
+        volume: HeldVolume,
+    ) -> impl Future<Output = Result<Option<OwnedTicket>>> + use<> {
+        let (lock, cache_length, lease) = (self.lock.clone(), self.cache.len(), self.lease);
+        let owner = self.owner.map(Owner::encoded);
+        async move {
+            if !volume.ticket.is_held() || volume.ticket.needs_revalidation() {
+                return Ok(None);
+            }
+            let ticket = session.registry.register(&TicketTags::default(), |id| {
+                let id = volume::covered_ticket(&id, &lock[..cache_length], volume.number);
+                Request {
+                    owner,
+                    ..Request::new(lock, id.into(), Kind::Read, 1, lease)
+                }
+            });
+            ticket.set_role(role);
+            OwnedTicket::new(session, ticket).send_attempt().await.map(Some)
+        }
+    }
+}
+
 impl Failure {
-    fn after(delay: Duration) -> Self {
+    fn new(error: Option<BackendError>) -> Self {
+        let delay = match error {
+            Some(BackendError::Permanent(_)) => REFUSAL_TIME,
+            Some(BackendError::Transient(_)) => RETRY_DELAY,
+            None => Duration::ZERO,
+        };
         Self {
+            error,
             retry_at: Instant::now() + delay,
         }
     }
@@ -204,8 +266,6 @@ async fn acquire(
             hold.ticket.move_to_background();
             Ok(Arc::new(hold))
         }
-        Err(BackendError::Permanent(_)) => Err(Failure::after(REFUSAL_TIME)),
-        // The first lookups after an outage must get covered holds, since entries keep theirs.
-        _ => Err(Failure::after(Duration::ZERO)),
+        result => Err(Failure::new(result.err())),
     }
 }

@@ -13,6 +13,7 @@ use super::deadlines::Deadlines;
 use super::release::{release, yield_to_waiter};
 use super::retry::RETRY_DELAY;
 use super::ticket::{PinnedTicket, Ticket};
+use super::window::Priority;
 use crate::clock::Clock;
 use crate::protocol::timing::EARLY_RENEWAL_DELAY;
 use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint, log_name};
@@ -139,6 +140,30 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
         }
         _ => ticket.on_not_held(sent_at),
     }
+}
+
+/// Renews a cache's hold through the window, unless another renewal has confirmed it by its turn.
+pub(in crate::engine) async fn confirm(
+    session: &Arc<Session>,
+    ticket: &Arc<Ticket>,
+    priority: Priority,
+) -> Result<()> {
+    let (owner, hold) = (session.clone(), ticket.clone());
+    let renewal = async move {
+        if hold.needs_revalidation() && hold.is_held() {
+            owner.link.ensure_usable(owner.link.locate_caller())?;
+            let request = Request {
+                lease: hold.current_lease(),
+                ..hold.request.clone()
+            };
+            let sent_at = hold.now();
+            let reply = owner.backend.call(Operation::Renew, &request).await?;
+            owner.link.on_reply();
+            apply_renewal(&owner, &hold, reply, sent_at);
+        }
+        Ok(())
+    };
+    session.in_window(&ticket.request.lock, priority, renewal).await
 }
 
 /// Renews one hold, optionally raising its token. Returns the backend's token if it is still held.

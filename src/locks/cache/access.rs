@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::flight::{FlightLeader, Loaded};
 use super::miss::Miss;
-use super::read_lock::Protection;
+use super::read_lock::{Protection, priority};
 use crate::engine::Standing;
 use crate::error::LockError;
 
@@ -43,7 +43,8 @@ impl<T> Miss<'_, T> {
     /// Returns the renewal that an entry needs after a disconnect.
     fn renewal(&self) -> Option<impl Future<Output = Result<(), LockError>> + use<T>> {
         self.core.store.find(self.key, |entry| {
-            (self.options.status(entry) == Standing::Unconfirmed).then(|| entry.read.revalidate())
+            (self.options.status(entry) == Standing::Unconfirmed)
+                .then(|| entry.read.revalidate(priority()))
         })
     }
 

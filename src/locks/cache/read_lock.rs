@@ -2,21 +2,20 @@
 
 use std::sync::Arc;
 
-use futures_util::future::OptionFuture;
 use smallvec::smallvec;
 use tokio::time::{Instant, sleep};
 
 use super::core::{Core, Locks, Options};
 use crate::engine::{
-    Acquire, CacheLease, Claim, Covered, CoveredRead, Generation, GuardPart, GuardView, LockEntry,
-    LockOptions, OwnedTicket, RETRY_DELAY, is_unbroken,
+    Acquire, CacheLease, Claim, Covered, CoveredRead, Frames, Generation, GuardPart, GuardView,
+    LockEntry, LockOptions, OwnedTicket, Priority, RETRY_DELAY, is_unbroken,
 };
 use crate::error::LockError;
 use crate::locks::guard::Guard;
 use crate::locks::lock::Lock;
 use crate::owner::Owner;
 use crate::protocol::timing::COVERED_LEASE;
-use crate::protocol::{Feature, Kind};
+use crate::protocol::{BackendError, Feature, Kind};
 
 /// A key's read lock, and the generation that its value would be cached in.
 pub struct Protection {
@@ -51,8 +50,17 @@ impl<T> ReadLock<'_, T> {
         }
         let mut queued: Option<Guard> = None;
         loop {
-            let generation = self.generation().await;
-            if let Covered::Granted(hold) = self.try_covered_beside(queued.as_ref()).await {
+            let attempt = || async {
+                let generation = self.generation().await;
+                let covered = match &queued {
+                    Some(queued) => self.try_covered_beside(queued).await,
+                    None => self.try_covered(priority()).await?,
+                };
+                Ok((generation, covered))
+            };
+            // An outage is waited out here, because all lookups would otherwise queue at once after it.
+            let (generation, covered) = self.entry.session().with_retry_in_window(attempt).await?;
+            if let Covered::Granted(hold) = covered {
                 // An owner's new hold would otherwise join this one, and be released.
                 drop(queued);
                 return Ok(self.protect(self.guard(hold), generation));
@@ -61,7 +69,7 @@ impl<T> ReadLock<'_, T> {
                 guard.parts[0].confirm();
                 return Ok(self.protect(guard, generation));
             }
-            // Only a ticket with a short lease may queue, and it reports whatever error there is.
+            // Only a ticket with a short lease may queue, and it reports any refusal.
             let guard = self.adopt(self.uncovered().lock().await?);
             if guard.parts[0].is_reentry {
                 return Ok(self.protect(guard, None));
@@ -78,7 +86,7 @@ impl<T> ReadLock<'_, T> {
             return Some(self.protect(self.plain().try_lock().await.ok()??, None));
         }
         let generation = self.generation().await;
-        let guard = match self.try_covered().await {
+        let guard = match self.try_covered(priority()).await.ok()? {
             Covered::Granted(hold) => self.guard(hold),
             Covered::Busy => return None,
             Covered::Unavailable => self.adopt(self.uncovered().try_lock().await.ok()??),
@@ -100,7 +108,7 @@ impl<T> ReadLock<'_, T> {
         let (session, old) = (self.entry.session(), lapsed.read().ticket());
         while lapsed.read().has_lapsed() && Instant::now() < deadline {
             let generation = self.generation().await;
-            match self.try_covered().await {
+            match self.try_covered(Priority::Holder).await.unwrap_or(Covered::Unavailable) {
                 // The writer will revoke the old hold, if it has not yet.
                 Covered::Busy => return None,
                 Covered::Unavailable => {}
@@ -150,12 +158,13 @@ impl<T> ReadLock<'_, T> {
         }
     }
 
-    async fn try_covered(&self) -> Covered {
+    async fn try_covered(&self, priority: Priority) -> Result<Covered, BackendError> {
         let (session, owner) = (self.entry.session(), Owner::current());
         let read = CoveredRead {
             lock: &self.entry.name,
             cache: self.core.locks.name(),
             owner: owner.as_ref(),
+            priority,
             volume_lease: self.cache_lease(),
             lease: match self.core.locks {
                 // One value is cheap to renew, and may share its lock with writers that revoke nothing.
@@ -169,16 +178,15 @@ impl<T> ReadLock<'_, T> {
 
     /// Like [`try_covered`](Self::try_covered), but ends as soon as a writer waits for `queued`. Only
     /// a load answers that writer, which would otherwise take a distant client for dead.
-    async fn try_covered_beside(&self, queued: Option<&Guard>) -> Covered {
-        let ticket = queued.map(|guard| guard.parts[0].view().ticket());
-        let wanted = OptionFuture::from(ticket.as_ref().map(|ticket| ticket.wanted()));
+    async fn try_covered_beside(&self, queued: &Guard) -> Covered {
+        let ticket = queued.parts[0].view().ticket();
         let covered = tokio::select! {
             biased;
-            Some(()) = wanted => Covered::Busy,
-            covered = self.try_covered() => covered,
+            () = ticket.wanted() => Covered::Busy,
+            result = self.try_covered(Priority::Immediate) => result.unwrap_or(Covered::Unavailable),
         };
         // The writer's message is missed if it overtakes the grant.
-        if let (Covered::Busy, Some(ticket)) = (&covered, &ticket) {
+        if let Covered::Busy = covered {
             ticket.on_contended();
         }
         covered
@@ -221,5 +229,13 @@ impl<T> ReadLock<'_, T> {
             usual: self.options.hold_lease(self.entry.session()),
             longest: self.options.chosen_lease(self.entry.session()),
         }
+    }
+}
+
+/// Others may be waiting for a lookup within a lock or a load, so it does not queue behind the rest.
+pub fn priority() -> Priority {
+    match Frames::current().has_caller() {
+        true => Priority::Holder,
+        false => Priority::Caller,
     }
 }

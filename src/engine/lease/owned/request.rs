@@ -18,8 +18,25 @@ pub(super) struct InFlight {
 
 impl OwnedTicket {
     /// Sends one request that does not queue, and is not retried. The ticket must be new.
-    pub(in crate::engine) async fn attempt(mut self) -> Result<Option<Self>> {
-        if self.send(Operation::TryAcquire, Instant::now()).is_err() {
+    pub(in crate::engine) async fn attempt(self) -> Result<Option<Self>> {
+        self.send_attempt().await?.claim_attempt().await
+    }
+
+    /// The first half of [`attempt`](Self::attempt), for a task that does not use the hold itself. A
+    /// hold that is never claimed is never renewed.
+    pub(in crate::engine) async fn send_attempt(mut self) -> Result<Self> {
+        if self.send(Operation::TryAcquire, Instant::now()).is_ok()
+            && let Some(request) = self.in_flight()
+        {
+            request.reply = PendingReply::Ready(Ok((&mut request.reply).await?));
+        }
+        Ok(self)
+    }
+
+    /// The second half, which does not wait.
+    pub(in crate::engine) async fn claim_attempt(mut self) -> Result<Option<Self>> {
+        // The client is closed.
+        if self.in_flight().is_none() {
             return Ok(None);
         }
         if self.receive().await? == Reply::Busy {
