@@ -121,6 +121,12 @@ pub trait Backend: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    /// Returns whether a waiter's recheck repeats [`Event::Contended`]. Otherwise only a renewal makes
+    /// up for one that was lost.
+    fn repeats_contention_events(&self) -> bool {
+        true
+    }
+
     /// Returns whether the client has used most of the room that the backend has for its tickets.
     /// Caches then stop growing, which leaves the rest to locks.
     fn is_crowded(&self) -> bool {

@@ -194,6 +194,11 @@ impl Backend for MySqlBackend {
         self.list(Selection::matching(pattern), Listed::All).await
     }
 
+    /// An event is stored once, and swept if its client stays away.
+    fn repeats_contention_events(&self) -> bool {
+        false
+    }
+
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.list(Selection::named(name), Listed::Holders).await
     }

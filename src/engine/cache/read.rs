@@ -1,7 +1,8 @@
 //! A read hold that guards a cached value rather than a running task.
 //!
 //! It needs no task of its own: the watchdog renews it, and event dispatch releases it as soon as a
-//! writer waits. After a disconnect it is not trusted until a renewal shows that it still exists.
+//! writer waits. After a disconnect it is not trusted until a renewal shows that it still exists,
+//! which for a long lease is sent only when the value is looked up.
 
 use std::sync::Arc;
 
@@ -40,6 +41,15 @@ impl CachedRead {
     /// Unlike a drop, this tells the cache.
     pub(super) fn release(self) {
         self.ticket.end();
+    }
+
+    /// Makes one attempt to confirm the hold.
+    pub fn confirm(
+        &self,
+        priority: Priority,
+    ) -> impl Future<Output = Result<(), BackendError>> + Send + use<> {
+        let (session, ticket) = (self.session.clone(), self.ticket.clone());
+        async move { confirm(&session, &ticket, priority).await }
     }
 
     /// Renews the hold until it is known to be either valid or invalid.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::engine::session::Session;
 use crate::engine::session::release::release;
-use crate::engine::session::renewal::{EarlyRenewal, renew};
+use crate::engine::session::renewal::{EarlyRenewal, renew, renew_entries};
 use crate::engine::session::shutdown::exit::on_runtime_gone;
 use crate::engine::session::ticket::Ticket;
 use crate::protocol::timing::{EARLY_RENEWAL_DELAY, WATCHDOG_INTERVAL};
@@ -93,6 +93,7 @@ impl Watchdog {
 struct Pass {
     overdue: Vec<Arc<Ticket>>,
     renewals: Vec<Arc<Ticket>>,
+    entries: Vec<Arc<Ticket>>,
     must_probe: bool,
 }
 
@@ -116,6 +117,9 @@ impl Pass {
                 period
             };
             if ticket.needs_renewal(lead) {
+                if ticket.is_idle_entry() {
+                    return pass.entries.push(ticket.clone());
+                }
                 match ticket.begin_renewal() {
                     true => pass.renewals.push(ticket.clone()),
                     false => pass.must_probe = true,
@@ -137,6 +141,7 @@ impl Pass {
         if self.must_probe {
             session.backend.probe();
         }
+        renew_entries(session, self.entries);
         if self.renewals.is_empty() {
             return;
         }

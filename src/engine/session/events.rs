@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::Session;
 use super::release::yield_to_waiter;
-use super::renewal::renew;
+use super::renewal::{renew, renew_entries};
 use super::ticket::Ticket;
 use crate::protocol::{Event, Operation, Request};
 use crate::telemetry;
@@ -70,8 +70,12 @@ fn handle_event(session: Arc<Session>, event: Event) {
             // This may be a new primary that knows none of our tickets.
             session.registry.for_each(Ticket::mark_unconfirmed);
             session.waiting.wake_all();
-            let in_use = session.registry.filter(Ticket::is_in_use);
+            // A cache's entry is confirmed by its next lookup, and released when a writer asks again.
+            let in_use = session.registry.filter(|it| !it.is_idle_entry() && it.is_in_use());
             session.tasks.spawn(renew(session.clone(), in_use));
+            if !session.backend.repeats_contention_events() {
+                renew_entries(&session, session.registry.filter(Ticket::is_idle_entry));
+            }
         }
     }
 }

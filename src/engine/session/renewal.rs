@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
@@ -13,7 +14,7 @@ use super::deadlines::Deadlines;
 use super::release::{release, yield_to_waiter};
 use super::retry::RETRY_DELAY;
 use super::ticket::{PinnedTicket, Ticket};
-use super::window::Priority;
+use super::window::{Job, Priority};
 use crate::clock::Clock;
 use crate::protocol::timing::EARLY_RENEWAL_DELAY;
 use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint, log_name};
@@ -76,6 +77,25 @@ pub async fn renew(session: Arc<Session>, tickets: Vec<Arc<Ticket>>) {
     renew_through(&*session.backend, &session, tickets).await;
 }
 
+/// Renews [idle entries](Ticket::is_idle_entry) through the window, unless that is under way.
+pub fn renew_entries(session: &Arc<Session>, mut entries: Vec<Arc<Ticket>>) {
+    entries.retain(|entry| entry.begin_renewal());
+    // A backend with several shards has batches of one.
+    for batch in entries.chunks(session.capabilities().renewal_batch_size) {
+        let owner = session.clone();
+        let mut due = Vec::from_iter(batch.iter().map(|it| (it.request.lease, it.clone())));
+        let job = Job::new(batch.len() as u32, |admission| async move {
+            due.retain(|(_, entry)| !entry.is_ended());
+            if admission.is_ok() && !due.is_empty() {
+                return renew_batch(&*owner.backend, &owner, &due).await;
+            }
+            due.iter().for_each(|(_, entry)| entry.end_renewal());
+            admission
+        });
+        session.in_background(&batch[0].request.lock, job);
+    }
+}
+
 pub(super) async fn renew_through(
     backend: &dyn Backend,
     session: &Arc<Session>,
@@ -90,16 +110,17 @@ pub(super) async fn renew_through(
         .collect();
     stream::iter(batches)
         .for_each_concurrent(MAX_CONCURRENT_BATCHES, |batch| {
-            renew_batch(backend, session, batch)
+            renew_batch(backend, session, batch).map(drop)
         })
         .await;
 }
 
+/// Returns the first error.
 async fn renew_batch(
     backend: &dyn Backend,
     session: &Arc<Session>,
     tickets: &[(Duration, Arc<Ticket>)],
-) {
+) -> Result<()> {
     let request = |(lease, ticket): &(Duration, Arc<Ticket>)| Request {
         lease: *lease,
         ..ticket.request.clone()
@@ -107,6 +128,7 @@ async fn renew_batch(
     let requests: Vec<_> = tickets.iter().map(request).collect();
     let sent_at = tickets[0].1.now();
     let replies = backend.renew_batch(&requests).await;
+    let first_error = replies.iter().find_map(|reply| reply.clone().err());
     for ((_, ticket), reply) in tickets.iter().zip(replies) {
         ticket.end_renewal();
         match reply {
@@ -123,6 +145,7 @@ async fn renew_batch(
             Err(_) => {}
         }
     }
+    first_error.map_or(Ok(()), Err)
 }
 
 pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply, sent_at: Instant) {

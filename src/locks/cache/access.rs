@@ -28,10 +28,15 @@ impl<T> Miss<'_, T> {
         Ok(self.reuse_or_load(leader, protection).await)
     }
 
-    /// Like [`access`](Self::access), but returns `None` instead of waiting or failing.
+    /// Like [`access`](Self::access), but returns `None` instead of queueing or failing.
     pub async fn try_access(&self, leader: &FlightLeader<T>) -> Option<Access<T>> {
-        if self.renewal().is_some() {
-            return None;
+        let status = || self.core.store.find(self.key, |entry| Some(self.options.status(entry)));
+        while status() == Some(Standing::Unconfirmed) {
+            self.core
+                .store
+                .find(self.key, |entry| Some(entry.read.confirm(priority())))?
+                .await
+                .ok()?;
         }
         if let Some(value) = self.cached_value(leader) {
             return Some(Access::Revalidated(value));

@@ -13,6 +13,7 @@ use super::read_lock::Protection;
 use super::store::{Entry, Store};
 use crate::engine::{
     EndedEntries, Generations, LockEntry, LockTable, Session, Standing, Volumes, cache_timing,
+    renew_entries,
 };
 use crate::locks::lock::Lock;
 use crate::owner::Owner;
@@ -268,6 +269,21 @@ impl<T> Core<T> {
     pub fn valid_value(&self, options: &Options, key: &str) -> Option<Arc<T>> {
         let is_valid = |entry: &Entry<T>| options.status(entry) == Standing::Valid;
         self.store.find(key, |entry| is_valid(entry).then(|| entry.hit()))
+    }
+
+    /// Restores an entry after a disconnect, for a caller that cannot wait.
+    pub fn confirm_in_background(&self, key: &str) {
+        let (session, hold) = (
+            self.locks.session(),
+            self.store.find(key, |it| Some(it.read.ticket.clone())),
+        );
+        if let Some(hold) = hold
+            && hold.standing() == Standing::Unconfirmed
+            && hold.is_idle_entry()
+            && session.backend.is_connected_for(&hold.request.lock)
+        {
+            renew_entries(session, vec![hold]);
+        }
     }
 
     pub fn remove_invalid(&self, options: &Options, key: &str) {

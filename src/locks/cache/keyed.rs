@@ -253,6 +253,7 @@ impl<T> Cache<T> {
         let value = self.core.hit(&self.options, key);
         if value.is_none() {
             self.core.metrics.miss();
+            self.core.confirm_in_background(key);
         }
         value
     }

@@ -104,6 +104,20 @@ impl Ticket {
         matches!(self.role(), Role::Volume { .. })
     }
 
+    /// Returns whether this is a cached value with the long lease, of which there can be millions.
+    pub fn is_idle_entry(&self) -> bool {
+        matches!(
+            self.role(),
+            Role::Entry(CacheHold {
+                volume: Some(_),
+                ..
+            })
+        ) && self.request.lease == COVERED_LEASE
+            && self.was_used()
+            && !self.has_guard()
+            && !self.must_expire()
+    }
+
     /// Returns the volume lease that covers this hold.
     pub fn volume(&self) -> Option<&Self> {
         self.cache_hold()?.volume.as_deref()
