@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
-use crate::engine::session::release::release;
+use crate::engine::session::release::deferred::defer;
 use crate::engine::session::renewal::{apply_renewal, confirm};
 use crate::engine::session::ticket::{Standing, Ticket};
 use crate::engine::session::window::Priority;
@@ -90,7 +90,7 @@ impl Drop for CachedRead {
         if !self.ticket.is_release_sent() && !self.session.shutdown.is_closed() {
             // The cache has removed the entry, and need not be told.
             self.ticket.end_use();
-            release(&self.session, &self.ticket);
+            defer(&self.session, &self.ticket);
         }
     }
 }

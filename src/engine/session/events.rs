@@ -6,7 +6,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
 use super::Session;
-use super::release::yield_to_waiter;
+use super::release::{deferred, yield_to_waiter};
 use super::renewal::{renew, renew_entries};
 use super::ticket::Ticket;
 use crate::protocol::{Event, Operation, Request};
@@ -50,6 +50,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
         Event::Contended { lock, ticket } => deliver(&session, &lock, &ticket, |ticket| {
             ticket.on_contended();
             yield_to_waiter(&session, ticket);
+            deferred::send_now(&session, &ticket.request.lock);
         }),
         Event::Revoked { ticket } => {
             if let Some(ticket) = session.registry.get(&ticket) {

@@ -149,9 +149,9 @@ impl Session {
         Box::pin(self.with_retry(|_| call())).await
     }
 
-    /// Creates and registers a ticket. Nothing is sent yet.
+    /// Creates and registers a ticket. Its request is not sent yet.
     pub(in crate::engine) fn register(
-        &self,
+        self: &Arc<Self>,
         lock: Arc<str>,
         kind: Kind,
         weight: u32,
@@ -159,6 +159,8 @@ impl Session {
         lease: Duration,
         tags: &TicketTags,
     ) -> Arc<Ticket> {
+        // A `try_lock` must not find a hold that this client has dropped.
+        release::deferred::send_now(self, &lock);
         if lease < self.config.lease {
             self.renewals.keep_pace_with(lease);
         }

@@ -1,8 +1,9 @@
 //! Releases that survive cancellation and outages.
 //!
 //! A release is sent at once. Its caller awaits the reply, or else the client's task does. If the
-//! request fails, the [`retries`] take over.
+//! request fails, the [`retries`] take over. Only those of a cache's entries can be [`deferred`].
 
+pub mod deferred;
 mod retries;
 
 use std::mem;
@@ -15,19 +16,22 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::unconstrained;
 
+use self::deferred::Deferred;
 use self::retries::{Finished, Retries};
 use super::Session;
 use super::link::Location;
 use super::shutdown::exit;
 use super::ticket::Ticket;
+use super::window::Priority;
 use crate::error::{LossReason, Lost};
-use crate::protocol::{Operation, PendingReply, Reply};
+use crate::protocol::{BackendError, Operation, PendingReply, Reply};
 use crate::runtime::{enter_durable_timers, is_thread_exiting};
 
 pub(super) struct Releases {
     /// Receives the releases that no caller waits for.
     unawaited: UnboundedSender<ReleaseAttempts>,
     retries: Retries,
+    deferred: Deferred,
 }
 
 /// A release that has been sent. If dropped, it continues in the background.
@@ -56,8 +60,12 @@ enum Attempt {
 impl Releases {
     pub(super) fn new() -> (Self, UnboundedReceiver<ReleaseAttempts>) {
         let (unawaited, receiver) = unbounded_channel();
-        let retries = Retries::default();
-        (Self { unawaited, retries }, receiver)
+        let releases = Self {
+            unawaited,
+            retries: Retries::default(),
+            deferred: Deferred::default(),
+        };
+        (releases, receiver)
     }
 }
 
@@ -104,6 +112,17 @@ pub fn yield_to_waiter(session: &Arc<Session>, ticket: &Arc<Ticket>) {
     if ticket.must_yield() {
         release(session, ticket);
     }
+}
+
+/// Sends one request to release an ended ticket, when the window has room.
+pub(super) async fn release_in_window(
+    session: &Arc<Session>,
+    ticket: &Arc<Ticket>,
+    priority: Priority,
+) -> Result<Reply, BackendError> {
+    let (backend, hold) = (session.backend.clone(), ticket.clone());
+    let request = async move { backend.call(Operation::Release, &hold.request).await };
+    session.in_window(&ticket.request.lock, priority, request).await
 }
 
 /// Spawns the task that completes the releases of dropped guards.

@@ -3,7 +3,8 @@
 //! Each release backs off, because thousands that were repeated at the usual interval would keep a
 //! worker so busy that it hardly polled for I/O. To notice the end of an outage all the same, the
 //! release at the front is sent early every [`RETRY_DELAY`], as the *probe*. If that succeeds, all
-//! are due. No release waits for the reply to another, which may be for a shard that hangs.
+//! are due. No release waits for the reply from another shard, which may hang. Those of caches wait for
+//! their shard's window.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -13,11 +14,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::on_answered;
+use super::{on_answered, release_in_window};
 use crate::engine::session::Session;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::ticket::Ticket;
-use crate::protocol::{Backend, BackendError, MAX_LEASE, Operation, Reply, Result};
+use crate::engine::session::window::Priority;
+use crate::protocol::{BackendError, MAX_LEASE, Operation, Reply, Result};
 
 /// The longest pause of a release that others may be waiting for, if no probe succeeds.
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(5);
@@ -112,8 +114,18 @@ impl Retry {
         Some(self)
     }
 
-    async fn send(self, backend: Arc<dyn Backend>, is_probe: bool) -> Outcome {
-        let reply = backend.call(Operation::Release, &self.ticket.request).await;
+    async fn send(self, session: Arc<Session>, is_probe: bool) -> Outcome {
+        let ticket = &self.ticket;
+        let can_wait =
+            (ticket.is_volume() || ticket.volume().is_some()) && ticket.wanted_for().is_none();
+        let reply = if can_wait && !is_probe {
+            release_in_window(&session, ticket, Priority::Background).await
+        } else {
+            // Probes overlap during an outage, and would keep the session alive.
+            let backend = session.backend.clone();
+            drop(session);
+            backend.call(Operation::Release, &ticket.request).await
+        };
         Outcome {
             retry: self,
             is_probe,
@@ -139,13 +151,13 @@ async fn run(session: Weak<Session>, mut added: UnboundedReceiver<Retry>) -> Opt
             Some(outcome) = in_flight.next() => settle(&*session.upgrade()?, outcome, &mut queue),
             retry = added.recv() => queue.push(retry?),
             () = sleep_until(next_pass), if !is_idle => {
-                let backend = session.upgrade()?.backend.clone();
+                let session = session.upgrade()?;
                 if let Some(front) = queue.iter().position(|retry| !retry.is_refused) {
-                    in_flight.push(queue.remove(front).send(backend.clone(), true));
+                    in_flight.push(queue.remove(front).send(session.clone(), true));
                 }
                 let now = Instant::now();
                 let due = queue.extract_if(.., |retry| retry.due_at <= now);
-                in_flight.extend(due.map(|retry| retry.send(backend.clone(), false)));
+                in_flight.extend(due.map(|retry| retry.send(session.clone(), false)));
                 next_pass = Instant::now() + RETRY_DELAY;
             }
         }

@@ -94,15 +94,15 @@ fn start_session(backend: Arc<dyn Backend>) -> Arc<Session> {
     Session::start(handle, config)
 }
 
-fn register(session: &Session) -> Arc<Ticket> {
+fn register(session: &Arc<Session>) -> Arc<Ticket> {
     register_named(session, "a")
 }
 
-fn register_named(session: &Session, name: &str) -> Arc<Ticket> {
+fn register_named(session: &Arc<Session>, name: &str) -> Arc<Ticket> {
     session.register(name.into(), Kind::Read, 1, None, LEASE, &Default::default())
 }
 
-fn register_entry(session: &Session, volume: &Arc<Ticket>) -> Arc<Ticket> {
+fn register_entry(session: &Arc<Session>, volume: &Arc<Ticket>) -> Arc<Ticket> {
     let entry = session.register(
         "a".into(),
         Kind::Read,

@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::FutureExt;
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use tokio::task::unconstrained;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -14,8 +15,9 @@ use super::lifecycle::Stage;
 use super::{Shutdown, abandon_tickets};
 use crate::engine::session::Session;
 use crate::engine::session::link::Location;
-use crate::engine::session::release::release;
+use crate::engine::session::release::{release, release_in_window};
 use crate::engine::session::ticket::Ticket;
+use crate::engine::session::window::Priority;
 use crate::runtime::with_timers;
 use crate::telemetry;
 
@@ -47,15 +49,9 @@ async fn drain_and_release(session: Arc<Session>) {
     lifecycle.advance_to(Stage::Releasing);
     let tickets = abandon_tickets(&session);
     exit.remember_closing(&tickets);
-    let both_passes = async {
-        let mut deadline = Instant::now() + MAX_SILENCE;
-        release_all(&session, &tickets, &mut deadline).await?;
-        // A request that was about to be sent may have arrived after the first release.
-        release_all(&session, &tickets, &mut deadline).await
-    };
     let report = || telemetry::close_waits_for_backend(tickets.len());
     if !matches!(
-        report_if_slow(timeout(limit, both_passes), report).await,
+        report_if_slow(timeout(limit, release_all(&session, &tickets)), report).await,
         Ok(Ok(()))
     ) {
         telemetry::close_gave_up();
@@ -66,21 +62,34 @@ async fn drain_and_release(session: Arc<Session>) {
     lifecycle.advance_to(Stage::Closed);
 }
 
-/// Fails at `deadline`, which each reply postpones. A release can also end without one, when its
-/// lease does.
-async fn release_all(
-    session: &Arc<Session>,
-    tickets: &[Arc<Ticket>],
-    deadline: &mut Instant,
-) -> Result<(), Elapsed> {
-    let mut replies = session.link.reply_count();
-    let mut pending: FuturesUnordered<_> = tickets.iter().map(|it| release(session, it)).collect();
-    while timeout_at(*deadline, pending.next()).await?.is_some() {
+/// Fails after [`MAX_SILENCE`] without a reply. A release can also end without one, when its lease does.
+async fn release_all(session: &Arc<Session>, tickets: &[Arc<Ticket>]) -> Result<(), Elapsed> {
+    let (entries, others): (Vec<_>, Vec<_>) = tickets.iter().partition(|it| it.is_idle_entry());
+    let pass =
+        || FuturesUnordered::from_iter(others.iter().map(|it| release(session, it).map(drop)));
+    let (mut replies, mut deadline) = (session.link.reply_count(), Instant::now() + MAX_SILENCE);
+    // A request that was about to be sent may have arrived after the first release.
+    let both_passes = pass().chain(stream::once(async { pass() }).flatten());
+    // The volume leases go first, so a writer can revoke an entry that is still waiting for its turn.
+    let entries = FuturesUnordered::from_iter(entries.iter().map(|it| release_entry(session, it)));
+    let mut pending = pin!(stream::select(both_passes, entries));
+    while timeout_at(deadline, pending.next()).await?.is_some() {
         if mem::replace(&mut replies, session.link.reply_count()) != replies {
-            *deadline = Instant::now() + MAX_SILENCE;
+            deadline = Instant::now() + MAX_SILENCE;
         }
     }
     Ok(())
+}
+
+/// The entry's cache then drops it without a release of its own.
+fn release_entry(session: &Arc<Session>, entry: &Arc<Ticket>) -> impl Future<Output = ()> {
+    entry.on_release_sent();
+    async move {
+        let attempt = || release_in_window(session, entry, Priority::Caller);
+        if attempt().await.is_ok() || attempt().await.is_ok() {
+            session.link.on_reply();
+        }
+    }
 }
 
 async fn report_if_slow<F: Future>(step: F, report: impl FnOnce()) -> F::Output {

@@ -24,7 +24,7 @@ use super::lifecycle::Stage;
 use super::{Shutdown, abandon_tickets};
 use crate::engine::session::Session;
 use crate::engine::session::link::Location;
-use crate::engine::session::release::release;
+use crate::engine::session::release::{deferred, release};
 use crate::engine::session::retry::retry_transient;
 use crate::engine::session::ticket::Ticket;
 use crate::protocol::{Backend, BackendError, Operation, Request, Result};
@@ -160,6 +160,9 @@ pub fn release_after_shutdown(session: &Session, ticket: &Ticket) {
 pub fn release_unused(session: &Arc<Session>) {
     if !runtime::is_fallback(session.tasks.runtime()) || session.shutdown.is_closed() {
         return;
+    }
+    for ticket in deferred::take_all(session) {
+        release(session, &ticket);
     }
     let is_unused = |ticket: &Ticket| ticket.is_held() && !ticket.has_guard();
     let unused = session.registry.filter(is_unused);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use self::exit::Exit;
 use self::lifecycle::{Lifecycle, Stage};
 use super::Session;
+use super::release::deferred;
 use super::ticket::Ticket;
 use crate::error::LockError;
 
@@ -50,6 +51,8 @@ impl Shutdown {
 
 /// Ends every ticket of a client that is no longer open, and returns them unreleased.
 fn abandon_tickets(session: &Session) -> Vec<Arc<Ticket>> {
+    // The registry has these too.
+    deferred::take_all(session);
     let tickets = session.registry.take_all();
     for ticket in &tickets {
         ticket.abandon();

@@ -1,0 +1,89 @@
+//! The releases of cache entries that wait for the [window](crate::engine::session::window).
+//!
+//! Such a ticket has ended, but stays registered, so `close` and the program's exit still release it.
+//! It is sent at once if a writer waits for it, or if its own client acquires the same name.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use super::{on_answered, release};
+use crate::engine::session::Session;
+use crate::engine::session::link::Location;
+use crate::engine::session::ticket::Ticket;
+use crate::engine::session::window::Job;
+use crate::protocol::{Operation, Result};
+use crate::sync::MutexExt;
+
+type ByName = BTreeMap<Arc<str>, Arc<Ticket>>;
+
+#[derive(Default)]
+pub(super) struct Deferred {
+    tickets: Mutex<ByName>,
+    /// Spares every acquire the mutex.
+    has_any: AtomicBool,
+}
+
+impl Deferred {
+    fn update<T>(&self, change: impl FnOnce(&mut ByName) -> T) -> T {
+        let mut tickets = self.tickets.lock_unpoisoned();
+        let output = change(&mut tickets);
+        self.has_any.store(!tickets.is_empty(), SeqCst);
+        output
+    }
+
+    fn take(&self, lock: &str) -> Option<Arc<Ticket>> {
+        self.has_any.load(SeqCst).then(|| self.update(|tickets| tickets.remove(lock)))?
+    }
+}
+
+/// Ends a hold that its cache has dropped, and releases it when the window has room.
+pub fn defer(session: &Arc<Session>, ticket: &Arc<Ticket>) {
+    // Outside the client's runtime, the thread or the program may be about to exit.
+    if !ticket.is_idle_entry() || session.link.locate_caller() != Location::OwnRuntime {
+        return drop(release(session, ticket));
+    }
+    ticket.end();
+    let lock = &ticket.request.lock;
+    if let Some(earlier) =
+        session.releases.deferred.update(|it| it.insert(lock.clone(), ticket.clone()))
+    {
+        release(session, &earlier);
+    }
+    // Checked after the insertion, so that a concurrent event either finds the ticket or is seen.
+    if ticket.is_contended() {
+        return send_now(session, lock);
+    }
+    let (owner, name) = (session.clone(), lock.clone());
+    session.in_background(
+        lock,
+        Job::new(1, |admission| send_in_turn(owner, name, admission)),
+    );
+}
+
+/// Sends the deferred release for `lock`, if there is one.
+pub fn send_now(session: &Arc<Session>, lock: &str) {
+    if let Some(ticket) = session.releases.deferred.take(lock) {
+        release(session, &ticket);
+    }
+}
+
+/// Makes the caller responsible for all deferred releases.
+pub fn take_all(session: &Session) -> Vec<Arc<Ticket>> {
+    session.releases.deferred.update(std::mem::take).into_values().collect()
+}
+
+async fn send_in_turn(session: Arc<Session>, lock: Arc<str>, mut result: Result<()>) -> Result<()> {
+    let Some(ticket) = session.releases.deferred.take(&lock) else {
+        return Ok(());
+    };
+    ticket.on_release_sent();
+    if result.is_ok() {
+        result = session.backend.call(Operation::Release, &ticket.request).await.map(drop);
+    }
+    match &result {
+        Ok(()) => on_answered(&session, &ticket),
+        Err(error) => drop(session.releases.retries.add(&session, &ticket, error.clone())),
+    }
+    result
+}
