@@ -21,6 +21,7 @@ use crate::engine::lease::owned::{OwnedTicket, Wait};
 use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
 use crate::engine::session::retry::RETRY_DELAY;
+use crate::engine::session::window::Priority;
 use crate::error::LockError;
 use crate::protocol::volume::CoveredHold;
 use crate::protocol::{Kind, LockInfo, TicketId, TicketTags, generation};
@@ -175,7 +176,10 @@ async fn repeat(session: Option<Arc<Session>>, lock: Arc<str>) -> Option<Arc<str
 
 /// Returns `false` if a cache still had the lock at the deadline.
 async fn invalidate(session: &Arc<Session>, lock: &Arc<str>) -> Result<bool, LockError> {
-    let mut readers = session.backend.holders(lock).await?;
+    // This paces the write too, which must not keep a place in the window while it waits.
+    let (backend, name) = (session.backend.clone(), lock.clone());
+    let listing = async move { backend.holders(&name).await };
+    let mut readers = session.in_window(lock, Priority::Background, listing).await?;
     readers.retain(|holder| holder.is_read);
     if readers.is_empty() {
         return Ok(true);
