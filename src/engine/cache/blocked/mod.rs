@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use self::state::{Blocked, FEW_HOLDS, Listing, Suspect, Waiter};
+use self::state::{Blocked, FEW_HOLDS, Listing, Scope, Suspect, Waiter, is_for_cache};
 use super::timing::{FIRST_CHECK, POLL_INTERVAL, REVOKE_INTERVAL};
 use crate::engine::session::Session;
 use crate::engine::session::release::release;
@@ -27,9 +27,6 @@ use crate::engine::session::waiting::Aside;
 use crate::protocol::{Backend, Feature, Kind, Operation, Reply, Request, TicketId, TicketTags};
 use crate::sync::MutexExt;
 use crate::telemetry;
-
-/// A writer with this many waiters ahead does not step aside, because each listing includes the queue.
-const MAX_POSITION: u64 = 64;
 
 #[derive(Default)]
 pub struct BlockedLocks {
@@ -90,7 +87,7 @@ impl BlockedLocks {
             (Kind::Read | Kind::Write, Reply::Queued { position }) if position > 0 => position,
             _ => return,
         };
-        let aside = aside.filter(|_| position < MAX_POSITION && reply != Reply::Busy);
+        let aside = aside.filter(|_| reply != Reply::Busy);
         if aside.is_none() && !session.capabilities().supports(Feature::PerLockLeases) {
             return;
         }
@@ -98,7 +95,7 @@ impl BlockedLocks {
         let waiter = Waiter {
             ticket: ticket.clone(),
             is_head: reply == Reply::Queued { position: 0 },
-            // Each listing includes the queue, so waiters further back ask less often.
+            // One waiter is enough to revoke a hold, so those further back ask less often.
             interval: REVOKE_INTERVAL.min(ticket.request.lease / 4)
                 + POLL_INTERVAL / 2 * u32::try_from(position).unwrap_or(u32::MAX),
             since: now,
@@ -121,6 +118,7 @@ impl BlockedLocks {
         if let Some(aside) = aside {
             blocked.on_writer(aside, ticket, now);
         }
+        blocked.on_position(ticket, position, now);
         let check_at = blocked.check_at;
         self.pass_by(session, state, check_at);
     }
@@ -163,7 +161,8 @@ impl BlockedLocks {
     }
 
     async fn check(self: Arc<Self>, session: Arc<Session>, lock: Arc<str>) {
-        let listing = list(&session, &lock).await;
+        let scope = self.state.lock_unpoisoned().locks.get(&lock).map(Blocked::scope);
+        let listing = list(&session, &lock, scope.unwrap_or(Scope::Holders)).await;
         let expects_crash = self.state.lock_unpoisoned().expects_crash();
         let suspects = self.update(&session, &lock, |blocked| match &listing {
             Some(listing) => blocked.on_listing(listing, expects_crash),
@@ -216,10 +215,20 @@ impl BlockedLocks {
 
 /// Returns `None` after an error, and for a lock that is not listed: it is free, or its cluster slot
 /// is migrating.
-async fn list(session: &Session, lock: &str) -> Option<Listing> {
+async fn list(session: &Session, lock: &str, scope: Scope) -> Option<Listing> {
     session.ensure_open().ok()?;
     let sent_at = Instant::now();
-    let info = session.backend.inspect_one(lock).await.ok()??;
+    let backend = &session.backend;
+    let mut info = match scope {
+        Scope::Queue => backend.inspect_one(lock).await.ok()??,
+        _ => backend.inspect_holders(lock).await.ok()?.into_iter().next()?,
+    };
+    if scope == Scope::QueueIfCached
+        && info.waiters.is_empty()
+        && info.holders.iter().any(is_for_cache)
+    {
+        info = backend.inspect_one(lock).await.ok()??;
+    }
     Some(Listing {
         holders: info.holders,
         waiters: info.waiters,

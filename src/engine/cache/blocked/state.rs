@@ -42,6 +42,17 @@ use crate::telemetry;
 /// number has stopped falling.
 pub const FEW_HOLDS: usize = 8;
 
+/// A writer with this many waiters ahead lists the queue only if a cache holds the lock.
+const LONG_QUEUE: u64 = 64;
+
+/// What the next listing has to include.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Scope {
+    Holders,
+    QueueIfCached,
+    Queue,
+}
+
 pub struct Blocked {
     /// One of this client's tickets that found the lock held, preferably the head of the queue.
     waiter: Waiter,
@@ -69,6 +80,7 @@ struct Writer {
     /// The ticket that it last queued with.
     ticket: Arc<Ticket>,
     phase: Phase,
+    is_far_back: bool,
     /// `None` until it first steps aside.
     awaited: Option<Vec<String>>,
 }
@@ -157,10 +169,34 @@ impl Blocked {
                 aside: Arc::downgrade(aside),
                 ticket: ticket.clone(),
                 phase,
+                is_far_back: false,
                 awaited: None,
             }),
         }
         self.check_by(now + POLL_INTERVAL);
+    }
+
+    /// A writer that nears the head needs a listing, because it has not seen the caches ahead of it.
+    pub fn on_position(&mut self, ticket: &Arc<Ticket>, position: u64, now: Instant) {
+        let is_far_back = position >= LONG_QUEUE;
+        if let Some(writer) = self.writers.iter_mut().find(|it| Arc::ptr_eq(&it.ticket, ticket))
+            && mem::replace(&mut writer.is_far_back, is_far_back)
+            && !is_far_back
+        {
+            self.check_by(now + POLL_INTERVAL);
+        }
+    }
+
+    /// Only a queued writer needs the queue, for its position and the answers of loads.
+    pub fn scope(&self) -> Scope {
+        let queued = || self.writers.iter().filter(|it| !matches!(it.phase, Phase::Aside { .. }));
+        if queued().any(|writer| !writer.is_far_back) {
+            Scope::Queue
+        } else if queued().next().is_some() {
+            Scope::QueueIfCached
+        } else {
+            Scope::Holders
+        }
     }
 
     /// Returns whether the lock still needs listings. A waiter that has given up still gets one that
@@ -210,7 +246,13 @@ impl Blocked {
             let volume = CoveredHold::parse(lock, &hold.ticket)?.volume;
             Some((hold, volume))
         });
-        let mut covered: Vec<_> = covered.collect();
+        // A reader that came while every writer was aside has not been asked to release.
+        let is_asked = |hold: &TicketInfo| {
+            self.writers.is_empty()
+                || self.waiter.ticket.is_waiting()
+                || self.writers.iter().any(|it| it.ticket.is_waiting() || it.awaits(hold))
+        };
+        let mut covered: Vec<_> = covered.filter(|(hold, _)| is_asked(hold)).collect();
         let count = covered.len();
         let previous_count = mem::replace(&mut self.covered_count, count);
         let is_falling = !expects_crash && FEW_HOLDS < count && count < previous_count;
@@ -266,10 +308,8 @@ impl Blocked {
 
 impl Writer {
     fn on_listing(&mut self, listing: &Listing, holders: &BTreeMap<String, Holder>) {
-        let is_awaited =
-            |hold: &TicketInfo| self.awaited.as_ref().is_none_or(|it| it.contains(&hold.ticket));
         let mut holds =
-            listing.holders.iter().filter(|hold| is_for_cache(hold) && is_awaited(hold));
+            listing.holders.iter().filter(|hold| is_for_cache(hold) && self.awaits(hold));
         match self.phase {
             Phase::Queued {
                 since,
@@ -333,11 +373,15 @@ impl Writer {
         }
     }
 
+    fn awaits(&self, hold: &TicketInfo) -> bool {
+        self.awaited.as_ref().is_none_or(|it| it.contains(&hold.ticket))
+    }
+
     fn is_own(&self, waiter: &TicketInfo) -> bool {
         *waiter.ticket == *self.ticket.request.ticket
     }
 }
 
-fn is_for_cache(ticket: &TicketInfo) -> bool {
+pub fn is_for_cache(ticket: &TicketInfo) -> bool {
     TicketId::parse(&ticket.ticket).is_for_cache() || is_answer(ticket)
 }
