@@ -45,6 +45,7 @@ const DEFAULT_PROGRAMS: u64 = 1200;
 fn generate(seed: u64) -> Program {
     fastrand::seed(seed);
     match seed % 30 {
+        _ if seed % 60 == 9 => traffic::overlapping_batches(),
         0..10 => traffic::healthy(),
         10..12 => traffic::one_sick_party(),
         12 => traffic::cycle(),

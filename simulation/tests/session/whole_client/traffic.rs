@@ -74,6 +74,44 @@ pub fn healthy() -> Program {
     program
 }
 
+/// Writes of many rows overlap, and arrive faster than they can run. Together they may take only a
+/// few times as long as they would one at a time.
+pub fn overlapping_batches() -> Program {
+    let mut program = Program::new(Mode::Healthy, LEASE, Vec::new());
+    let traffic = Traffic::new(&mut program, CLIENTS);
+    let (count, size) = (fastrand::u32(15..=30), pick(&[4, 10, 12, 20]));
+    let work = pick(&[50, 200, 200, 1000]) * MILLI;
+    let bound = 2 * count * (work + traffic.slack);
+    let arrival_time = (count * work).mul_f64(pick(&[0.1, 0.5]));
+    for _ in 0..count {
+        let mut rows = fastrand::choose_multiple(ROWS.iter(), size);
+        rows.sort();
+        let kind = Kind::Write;
+        let batch = LockStep {
+            targets: rows.into_iter().map(|name| Target { name, kind }).collect(),
+            ..LockStep::new(HOT, kind, Style::ToCompletion)
+        };
+        let steps = vec![
+            sleep(up_to(arrival_time)),
+            lock(batch, bound, vec![sleep(work)]),
+        ];
+        program.tasks.push(traffic.task(steps));
+    }
+    let reader = |row| {
+        let lookup = Lookup {
+            bound: Some(bound),
+            ..Lookup::new(row, Form::GetWith)
+        };
+        let lookup = Step::new(Action::Lookup(lookup), [sleep(5 * MILLI)]);
+        traffic.task(vec![Step::new(
+            Action::Repeat(count),
+            [lookup, sleep(work)],
+        )])
+    };
+    program.tasks.extend((0..pick(&[0, 3])).map(|_| reader(pick(&ROWS))));
+    program
+}
+
 pub fn one_sick_party() -> Program {
     let mut program = Program::new(Mode::OneSickParty, LEASE, Vec::new());
     let mut traffic = Traffic::new(&mut program, SICK_CLIENT);
