@@ -19,6 +19,7 @@ use tokio::time::sleep;
 pub use self::client::{Client, Outcome, work};
 use self::rows::Rows;
 use self::server::Server;
+pub use self::server::Speed;
 use crate::protocol::Event;
 
 /// Round trips.

@@ -1,12 +1,14 @@
 //! Random programs that combine every feature of the client.
 //!
 //! Each feature has a model of its own elsewhere. This test looks for the faults between them.
-//! [`observer::Property`] lists what it checks, in three groups:
+//! [`observer::Property`] lists what it checks, in four groups:
 //!
 //! 1. Safety: exclusion, token order, freshness, and one success per slot.
 //! 2. Progress: one sick party delays the others only within the manual's bounds.
 //! 3. No false alarm: if all are healthy and there is no cycle, nothing fails, and each wait is
 //!    within a small factor of the work ahead of it.
+//! 4. Recovery: on a server of finite capacity, a fleet returns to its steady state after any
+//!    disturbance, and loses no lock. [`overload`] generates those runs.
 //!
 //! A feature is finished when [`generator`] or [`traffic`] uses it.
 
@@ -17,6 +19,7 @@ mod generator;
 mod locking;
 mod lookup;
 mod observer;
+mod overload;
 mod program;
 mod run;
 mod shrink;

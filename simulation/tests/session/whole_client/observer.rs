@@ -28,6 +28,10 @@ pub enum Property {
     LookupIsPrompt,
     TasksFinish,
     NothingIsLeft,
+    /// The traffic of the clients costs no healthy holder its lock.
+    NoLostLock,
+    /// The steady state returns within a small factor of the time for the necessary requests.
+    Recovery,
 }
 
 #[derive(Clone, Debug)]
