@@ -45,6 +45,12 @@ impl ScriptCall {
         }
     }
 
+    pub fn inspect_holders(name: &str) -> Self {
+        let mut call = Self::inspect(name);
+        call.keys.truncate(1);
+        call
+    }
+
     pub fn fenced(name: &str, argv: &[&str]) -> Self {
         Self {
             keys: vec![format!("{{{name}}}:fenced")],

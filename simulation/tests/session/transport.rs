@@ -240,6 +240,13 @@ impl Backend for SimulatedBackend {
         Ok(Vec::from_iter(lock))
     }
 
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        let mut locks = self.inspect(name).await?;
+        locks.iter_mut().for_each(|lock| lock.waiters.clear());
+        locks.retain(|lock| !lock.holders.is_empty());
+        Ok(locks)
+    }
+
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {
         self.update_fenced("write", name, token, value).await
     }

@@ -63,7 +63,10 @@ impl Backend for Faulty {
     }
 
     fn event_delay(&self) -> Duration {
-        self.event_delay
+        match self.bug {
+            Some(Bug::WriterNeverStepsAside) => COVERED_LEASE,
+            _ => self.event_delay,
+        }
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
@@ -85,13 +88,6 @@ impl Backend for Faulty {
         };
         if !is_faked {
             let reply = self.inner.call(operation, request).await;
-            // A writer that is far back in the queue stays there.
-            if self.bug == Some(Bug::WriterNeverStepsAside)
-                && request.kind == Kind::Write
-                && matches!(reply, Ok(Reply::Queued { .. }))
-            {
-                return Ok(Reply::Queued { position: 64 });
-            }
             let hides_revocation = self.bug == Some(Bug::RevocationGoesUnnoticed)
                 && operation == Operation::Renew
                 && request.lease == COVERED_LEASE;
@@ -107,13 +103,9 @@ impl Backend for Faulty {
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
-        self.inner.inspect(pattern).await
-    }
-
-    async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
         match self.bug {
-            Some(Bug::WriterNeverRevokes) => Ok(None),
-            _ => self.inner.inspect_one(name).await,
+            Some(Bug::WriterNeverRevokes) => Ok(Vec::new()),
+            _ => self.inner.inspect(pattern).await,
         }
     }
 }

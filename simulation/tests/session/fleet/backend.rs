@@ -206,6 +206,11 @@ impl Backend for BatchingBackend {
         Ok(codec::decode_locks(&lines, |_| Some(name.to_owned())).collect())
     }
 
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        let lines = self.eval(INSPECT_SCRIPT, ScriptCall::inspect_holders(name)).await?;
+        Ok(codec::decode_locks(&lines, |_| Some(name.to_owned())).collect())
+    }
+
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {
         self.update_fenced("write", name, token, value).await
     }
