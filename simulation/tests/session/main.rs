@@ -17,6 +17,7 @@ use locks::Lock;
 use node::Node;
 use protocol::Kind;
 
+mod backpressure;
 mod checker;
 mod costs;
 mod fleet;

@@ -1,0 +1,211 @@
+//! Who must not wait for a cache's window, or fail because of it. The bounds are in virtual time.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{join_all, try_join_all};
+use futures_util::poll;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock::Clock;
+use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
+use crate::error::LockError;
+use crate::fleet::{Client, Fleet, NEAR, Speed};
+use crate::locks::{Cache, Cached};
+use crate::protocol::{
+    Backend, BackendHandle, Capabilities, Kind, LockInfo, Operation, Reply, Request, Result,
+};
+use crate::{MILLI, SECOND};
+
+/// One request for each keeps the slow server busy for five seconds.
+const ENTRIES: usize = 1000;
+const LAST_KEY: &str = "00999";
+
+const SLOW: Speed = Speed {
+    per_call: Duration::ZERO,
+    per_request: Duration::from_millis(5),
+    per_field: Duration::ZERO,
+};
+
+async fn full_cache_on_a_slow_server() -> (Fleet, Client) {
+    let fleet = Fleet::new(NEAR);
+    let client = fleet.warm_clients(1, ENTRIES).await.remove(0);
+    fleet.server.set_speed(SLOW);
+    sleep(SECOND).await;
+    (fleet, client)
+}
+
+async fn promptly<T>(operation: impl Future<Output = Result<T, LockError>>) -> T {
+    timeout(SECOND, operation).await.expect("it waits for the backlog").unwrap()
+}
+
+fn backend(client: &Client) -> Arc<dyn Backend> {
+    client.table.session.backend.clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_lookup_does_not_wait_behind_the_others() {
+    let (_fleet, client) = full_cache_on_a_slow_server().await;
+    let in_load = tokio::spawn(client.get_with(ENTRIES, client.get(ENTRIES + 1)));
+    let others = tokio::spawn(try_join_all(
+        (2 * ENTRIES..3 * ENTRIES).map(|key| client.get(key)),
+    ));
+    promptly(async { in_load.await.unwrap() }).await;
+    promptly(client.lock(Kind::Fair, "jobs").call(|_| client.get(ENTRIES + 2))).await;
+    assert!(!others.is_finished());
+    others.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn unpolled_lookups_do_not_fill_the_window() {
+    let (_fleet, client) = full_cache_on_a_slow_server().await;
+    let mut parked = Vec::from_iter((1..150).map(|key| client.get(ENTRIES + key)));
+    for lookup in &mut parked {
+        assert!(poll!(lookup).is_pending());
+    }
+    promptly(client.get(ENTRIES)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn patient_lookups_succeed_while_impatient_ones_overload_the_server() {
+    let (_fleet, client) = full_cache_on_a_slow_server().await;
+    let mut patient = Vec::new();
+    for key in ENTRIES..6 * ENTRIES {
+        match key % 100 {
+            0 => patient.push(tokio::spawn(timeout(3 * SECOND, client.get(key)))),
+            _ => drop(tokio::spawn(timeout(500 * MILLI, client.get(key)))),
+        }
+        sleep(2 * MILLI).await;
+    }
+    assert!(try_join_all(patient).await.unwrap().iter().all(|it| *it == Ok(Ok(()))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn writers_do_not_wait_for_the_releases_of_other_keys() {
+    let (fleet, client) = full_cache_on_a_slow_server().await;
+    client.cache.clear();
+    assert!(promptly(client.cache.write(LAST_KEY).try_lock()).await.is_some());
+    promptly(fleet.client().write(ENTRIES - 2)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_sends_the_pending_releases() {
+    let (fleet, client) = full_cache_on_a_slow_server().await;
+    client.cache.clear();
+    client.close().await;
+    let observer = backend(&fleet.client());
+    for key in 0..ENTRIES {
+        assert_eq!(
+            observer.holders(&format!("c:{key:05}")).await,
+            Ok(Vec::new())
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookups_fail_together_in_an_outage() {
+    for is_noticed in [true, false] {
+        let (fleet, client) = full_cache_on_a_slow_server().await;
+        let lookups = join_all((0..500).map(|key| client.get(ENTRIES + key)));
+        match is_noticed {
+            true => client.kill(),
+            false => fleet.server.stall(600 * SECOND),
+        }
+        let results = timeout(16 * SECOND, lookups).await.expect("they fail one after another");
+        assert!(results.iter().all(|it| matches!(it, Err(LockError::Unavailable(_)))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn get_if_cached_recovers_after_a_reconnect() {
+    let (fleet, client) = full_cache_on_a_slow_server().await;
+    fleet.reconnect(10 * MILLI).await;
+    sleep(SECOND).await;
+    fleet.server.take_usage();
+    for _ in 0..100 {
+        client.cache.get_if_cached(LAST_KEY);
+    }
+    sleep(100 * MILLI).await;
+    assert!(client.cache.get_if_cached(LAST_KEY).is_some());
+    assert!(fleet.server.take_usage().requests <= 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_the_next_write_outlasts_a_reconnect() {
+    let (fleet, client) = full_cache_on_a_slow_server().await;
+    let cached = Cached::new(client.table.entry("flag".to_owned()));
+    let get = |value| cached.get(ready(Ok::<_, LockError>(value)));
+    let seen = get(false).await.unwrap();
+    let wait = async {
+        while !*get(true).await? {
+            cached.changed(&seen).await;
+        }
+        Ok(())
+    };
+    let write = async {
+        fleet.reconnect(10 * MILLI).await;
+        fleet.client().lock(Kind::Write, "flag").lock().await.map(drop)
+    };
+    promptly(async { tokio::try_join!(wait, write) }).await;
+}
+
+/// Stores the names that end in an odd digit on its second server.
+struct TwoShards([Arc<dyn Backend>; 2]);
+
+fn shard(name: &str) -> usize {
+    name.ends_with(['1', '3', '5', '7', '9']).into()
+}
+
+#[async_trait]
+impl Backend for TwoShards {
+    fn capabilities(&self) -> Capabilities {
+        crate::transport::CAPABILITIES
+    }
+
+    fn clock(&self) -> Clock {
+        Instant::now
+    }
+
+    fn is_same_shard(&self, name: &str, other: &str) -> bool {
+        shard(name) == shard(other)
+    }
+
+    async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        self.0[shard(&request.lock)].call(operation, request).await
+    }
+
+    async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.0[shard(name)].inspect(name).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stuck_shard_does_not_hold_up_the_other() {
+    let servers = [Fleet::new(NEAR), Fleet::new(NEAR)];
+    let backend = Arc::new(TwoShards(
+        servers.each_ref().map(|it| backend(&it.client())),
+    ));
+    let config = SessionConfig {
+        client_id: "sharded".to_owned(),
+        lease: 30 * SECOND,
+        unavailable_after: 10 * SECOND,
+    };
+    let (_sender, events) = unbounded_channel();
+    let session = Session::start(BackendHandle { backend, events }, config);
+    let cache = Cache::new(
+        LockTable::new(session, IdlePolicy::Release),
+        "c".to_owned(),
+        ENTRIES,
+    );
+    let get = async |key: usize| cache.get(&key.to_string(), ready(Ok::<_, LockError>(()))).await;
+    get(1).await.unwrap();
+    servers[1].server.stall(600 * SECOND);
+    tokio::select! {
+        biased;
+        _ = join_all((3..ENTRIES).step_by(2).map(get)) => panic!("the shard is stuck"),
+        _ = promptly(try_join_all((0..ENTRIES).step_by(2).map(get))) => {}
+    }
+}
