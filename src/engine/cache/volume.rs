@@ -249,7 +249,7 @@ async fn acquire(
     usual_lease: Duration,
 ) -> Result<Arc<OwnedTicket>, Failure> {
     let ticket = session.register(
-        name,
+        name.clone(),
         Kind::Exclusive,
         1,
         None,
@@ -261,7 +261,9 @@ async fn acquire(
         usual_lease,
         deadline: SharedDeadline::new(ticket.now()),
     });
-    match OwnedTicket::new(session, ticket).attempt().await {
+    // Its round trip is the first that the window learns.
+    let attempt = OwnedTicket::new(session.clone(), ticket).attempt();
+    match session.in_window(&name, Priority::Immediate, attempt).await {
         Ok(Some(hold)) => {
             hold.ticket.move_to_background();
             Ok(Arc::new(hold))

@@ -16,7 +16,8 @@
 //!
 //! Growth takes round trips, which a caller would notice on a distant server. So callers may also send
 //! a *burst*, which is enough to keep an idle server busy, unless a reply was late recently. Background
-//! work may not, because a whole fleet starts it at the same moment.
+//! work may not, because a whole fleet starts it at the same moment. If distant callers do so too, the
+//! server has to work off one burst from each.
 
 use std::time::Duration;
 

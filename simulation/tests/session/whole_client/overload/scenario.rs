@@ -114,7 +114,16 @@ impl Scenario {
 
     /// Returns a lease that survives the outage, and a renewal that takes three seconds after it.
     pub fn holder_lease(&self) -> Duration {
-        (self.outage() + 4 * SECOND) * 3 / 2
+        (self.outage() + self.blind_burst() + 4 * SECOND) * 3 / 2
+    }
+
+    /// Returns the server's time for what distant clients send before any reply can slow them down.
+    /// They cannot hold that back, and still fill a cache from an idle server in one round trip.
+    fn blind_burst(&self) -> Duration {
+        match self.disturbance {
+            Disturbance::Burst if self.round_trip > NEAR => self.entries as u32 * ROUND * 2 / 3,
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns the time from the disturbance to the steady state: three times what the server needs
