@@ -36,7 +36,8 @@
 //!    does a lookup within an `Owner`, which caches nothing.
 //! 3. `try` for a read lock on `<cache>:<key>`, whose ticket names the volume lease.
 //!
-//! Later misses send only the third. If that is busy, the lookup queues with a short lease, and repeats
+//! Later misses send only the third, when the [window](super::session::window) has room.
+//! If the lock is busy, the lookup queues with a short lease, and repeats
 //! the third request once it is granted. A cluster needs the first two for each shard. Redlock, etcd
 //! and ZooKeeper have no volume leases, so their holds have the client's lease.
 //!

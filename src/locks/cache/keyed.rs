@@ -229,11 +229,12 @@ impl<T> Cache<T> {
         self.core.get_many_with(&self.options, keys, load)
     }
 
-    /// Returns the value cached for `key`, without loading, waiting or sending a request.
+    /// Returns the value cached for `key`, without loading or waiting.
     ///
     /// The value is as fresh as that of any lookup. `None` says nothing about the data: the key may
-    /// be loading or being written, or the client may be disconnected. After an outage that outlasts
-    /// the cache's [lease](Self::lease), only another kind of lookup makes a value available again.
+    /// be loading or being written, or the client may be disconnected. The first call after a reconnect
+    /// returns `None`, and confirms the entry in the background. After an outage that outlasts the
+    /// cache's [lease](Self::lease), only another kind of lookup makes a value available again.
     ///
     /// # Examples
     ///
