@@ -92,10 +92,10 @@ async fn writers_do_not_wait_for_the_releases_of_other_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn close_sends_the_pending_releases() {
+async fn close_sends_the_pending_releases_despite_an_outage() {
     let (fleet, client) = full_cache_on_a_slow_server().await;
     client.cache.clear();
-    client.close().await;
+    tokio::join!(biased; client.close(), fleet.reconnect(2500 * MILLI));
     let observer = backend(&fleet.client());
     for key in 0..ENTRIES {
         assert_eq!(

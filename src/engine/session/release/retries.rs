@@ -116,8 +116,8 @@ impl Retry {
 
     async fn send(self, session: Arc<Session>, is_probe: bool) -> Outcome {
         let ticket = &self.ticket;
-        let can_wait =
-            (ticket.is_volume() || ticket.volume().is_some()) && ticket.wanted_for().is_none();
+        let can_wait = (ticket.is_volume() && !ticket.was_used())
+            || (ticket.volume().is_some() && ticket.wanted_for().is_none());
         let reply = if can_wait && !is_probe {
             release_in_window(&session, ticket, Priority::Background).await
         } else {

@@ -16,6 +16,7 @@ use super::{Shutdown, abandon_tickets};
 use crate::engine::session::Session;
 use crate::engine::session::link::Location;
 use crate::engine::session::release::{release, release_in_window};
+use crate::engine::session::retry::{RETRY_DELAY, retry_transient};
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::window::Priority;
 use crate::runtime::with_timers;
@@ -24,6 +25,7 @@ use crate::telemetry;
 /// How long `close` waits without any reply. Together with the program's exit, this
 /// fits into the 10 s that Docker allows after SIGTERM.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 pub async fn close(session: &Arc<Session>) {
@@ -86,7 +88,13 @@ fn release_entry(session: &Arc<Session>, entry: &Arc<Ticket>) -> impl Future<Out
     entry.on_release_sent();
     async move {
         let attempt = || release_in_window(session, entry, Priority::Caller);
-        if attempt().await.is_ok() || attempt().await.is_ok() {
+        // The pause grows, because thousands of entries fail together.
+        let mut delay = RETRY_DELAY;
+        let pause = |_: &_| {
+            delay = MAX_RETRY_DELAY.min(2 * delay);
+            Some(delay)
+        };
+        if retry_transient(Duration::MAX, pause, attempt).await.is_ok() {
             session.link.on_reply();
         }
     }
