@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::engine::session::Session;
-use crate::engine::session::release::release;
+use crate::engine::session::release::deferred::defer;
 use crate::engine::session::renewal::{EarlyRenewal, renew, renew_entries};
 use crate::engine::session::shutdown::exit::on_runtime_gone;
 use crate::engine::session::ticket::Ticket;
@@ -136,7 +136,7 @@ impl Pass {
     fn run(self, session: &Arc<Session>) {
         // The guard of an overdue hold may live on, but must not block other clients.
         for ticket in &self.overdue {
-            release(session, ticket);
+            defer(session, ticket);
         }
         if self.must_probe {
             session.backend.probe();

@@ -92,7 +92,7 @@ pub fn renew_entries(session: &Arc<Session>, mut entries: Vec<Arc<Ticket>>) {
             due.iter().for_each(|(_, entry)| entry.end_renewal());
             admission
         });
-        session.in_background(&batch[0].request.lock, job);
+        session.in_background(&batch[0].request.lock, Priority::Background, job);
     }
 }
 

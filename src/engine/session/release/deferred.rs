@@ -11,8 +11,9 @@ use super::{on_answered, release};
 use crate::engine::session::Session;
 use crate::engine::session::link::Location;
 use crate::engine::session::ticket::Ticket;
-use crate::engine::session::window::Job;
+use crate::engine::session::window::{Job, Priority};
 use crate::protocol::{Operation, Result};
+use crate::runtime::is_thread_exiting;
 use crate::sync::MutexExt;
 
 type ByName = BTreeMap<Arc<str>, Arc<Ticket>>;
@@ -37,16 +38,19 @@ impl Deferred {
     }
 }
 
-/// Ends a hold that its cache has dropped, and releases it when the window has room.
+/// Ends a hold. A cache's entry is released when the window has room, and any other at once.
 pub fn defer(session: &Arc<Session>, ticket: &Arc<Ticket>) {
-    // Outside the client's runtime, the thread or the program may be about to exit.
-    if !ticket.is_idle_entry() || session.link.locate_caller() != Location::OwnRuntime {
+    if !ticket.is_idle_entry()
+        || is_thread_exiting()
+        || session.link.locate_caller() == Location::ForkedChild
+    {
         return drop(release(session, ticket));
     }
     ticket.end();
     let lock = &ticket.request.lock;
     if let Some(earlier) =
         session.releases.deferred.update(|it| it.insert(lock.clone(), ticket.clone()))
+        && !Arc::ptr_eq(&earlier, ticket)
     {
         release(session, &earlier);
     }
@@ -57,6 +61,7 @@ pub fn defer(session: &Arc<Session>, ticket: &Arc<Ticket>) {
     let (owner, name) = (session.clone(), lock.clone());
     session.in_background(
         lock,
+        Priority::Release,
         Job::new(1, |admission| send_in_turn(owner, name, admission)),
     );
 }

@@ -119,7 +119,7 @@ impl Retry {
         let can_wait = (ticket.is_volume() && !ticket.was_used())
             || (ticket.volume().is_some() && ticket.wanted_for().is_none());
         let reply = if can_wait && !is_probe {
-            release_in_window(&session, ticket, Priority::Background).await
+            release_in_window(&session, ticket, Priority::Release).await
         } else {
             // Probes overlap during an outage, and would keep the session alive.
             let backend = session.backend.clone();

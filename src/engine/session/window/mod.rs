@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use self::backlog::{Backlog, Place};
 use self::limit::{Demand, Limit, Sent};
 use super::Session;
-use crate::protocol::{BackendError, Result};
+use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime::enter_durable_timers;
 use crate::sync::MutexExt;
 
@@ -43,10 +43,13 @@ pub enum Priority {
     /// A caller that holds a lock, or runs within a load.
     Holder,
     Caller,
+    /// Renewals and repeated invalidations, which must not wait behind releases.
     Background,
+    /// It gets every other turn, because each miss can evict an entry.
+    Release,
 }
 
-const PRIORITIES: usize = Priority::Background as usize + 1;
+const PRIORITIES: usize = Priority::Release as usize + 1;
 
 #[derive(Default)]
 pub(super) struct Windows {
@@ -64,8 +67,9 @@ struct Window {
 struct State {
     limit: Limit,
     backlogs: [Backlog<Job>; PRIORITIES],
-    /// The index of the backlog that was served last.
+    /// The index of the backlog that was served last, other than that of releases.
     turn: usize,
+    is_release_due: bool,
     replied_at: Option<Instant>,
 }
 
@@ -133,8 +137,8 @@ impl Session {
     }
 
     /// Runs `job` once the window for `lock` has room. No caller waits for it.
-    pub(super) fn in_background(self: &Arc<Self>, lock: &Arc<str>, job: Job) {
-        self.window(lock).submit(self, Priority::Background, job);
+    pub(super) fn in_background(self: &Arc<Self>, lock: &Arc<str>, priority: Priority, job: Job) {
+        self.window(lock).submit(self, priority, job);
     }
 
     fn window(&self, lock: &Arc<str>) -> Arc<Window> {
@@ -148,6 +152,7 @@ impl Session {
                 limit: Limit::new(Instant::now()),
                 backlogs: Default::default(),
                 turn: 0,
+                is_release_due: true,
                 replied_at: None,
             }),
         });
@@ -202,23 +207,36 @@ impl State {
     fn admit(&mut self, now: Instant) -> Option<(Job, Sent)> {
         let round_trip = self.limit.latest_round_trip();
         let lowest = if self.limit.has_room() {
-            Priority::Background
+            Priority::Release
         } else if self.limit.has_room_in_burst(now) {
             Priority::Caller
         } else {
             Priority::Immediate
         };
-        let mut turns = (1..=PRIORITIES).map(|step| (self.turn + step) % PRIORITIES);
-        self.turn =
-            turns.find(|&turn| turn <= lowest as usize && !self.backlogs[turn].is_empty())?;
-        let job = self.backlogs[self.turn].pop(round_trip, now)?;
+        let releases = Priority::Release as usize;
+        let others = (1..=releases).map(|step| (self.turn + step) % releases);
+        let mut order = self
+            .is_release_due
+            .then_some(releases)
+            .into_iter()
+            .chain(others)
+            .chain([releases]);
+        let index = order.find(|&it| it <= lowest as usize && !self.backlogs[it].is_empty())?;
+        self.is_release_due = index != releases;
+        if self.is_release_due {
+            self.turn = index;
+        }
+        let job = self.backlogs[index].pop(round_trip, now)?;
         let sent = self.limit.on_send(job.requests, now);
         Some((job, sent))
     }
 
     /// Returns the waiting jobs that fail with this one.
     fn on_result(&mut self, sent: Sent, result: &Result<()>, now: Instant) -> Vec<Job> {
-        if let Err(BackendError::Transient(_)) = result {
+        // A slot that is migrating says nothing about the rest of its shard.
+        if let Err(error @ BackendError::Transient(_)) = result
+            && !matches!(error.cause(), Cause::SlotMigrating(_))
+        {
             self.limit.on_failure(sent, now);
             let is_outage = self.replied_at <= Some(sent.at);
             return if is_outage {
