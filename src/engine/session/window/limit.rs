@@ -35,14 +35,17 @@ const MIN_EPOCH: Duration = Duration::from_secs(1);
 /// A burst is this many requests, plus what a fast server executes within a round trip.
 const MIN_BURST: f64 = 32.0;
 const FAST_REQUEST: Duration = Duration::from_micros(25);
+const MAX_DISTANCE: Duration = Duration::from_millis(100);
 
 /// There are no bursts for this long after a late reply or a failure.
-const BURST_PAUSE: Duration = Duration::from_secs(5);
+const BURST_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Limit {
     limit: f64,
     in_flight: u32,
     round_trips: Option<RoundTrips>,
+    /// The two shortest round trips of requests that had none of ours ahead.
+    shortest_ever: [Duration; 2],
     cut_at: Option<Instant>,
     /// The latest reply, or request with no other in flight.
     active_at: Instant,
@@ -59,7 +62,6 @@ pub struct Sent {
 
 struct RoundTrips {
     latest: Duration,
-    shortest_ever: Duration,
     shortest_in_epoch: Duration,
     shortest_in_previous_epoch: Duration,
     epoch_start: Instant,
@@ -78,6 +80,7 @@ impl Limit {
             limit: MIN_LIMIT,
             in_flight: 0,
             round_trips: None,
+            shortest_ever: [Duration::MAX; 2],
             cut_at: None,
             active_at: now,
         }
@@ -88,8 +91,7 @@ impl Limit {
     }
 
     pub fn has_room_in_burst(&self, now: Instant) -> bool {
-        let distance = self.round_trips.as_ref().map_or(Duration::ZERO, |it| it.shortest_ever);
-        let burst = MAX_LIMIT.min(MIN_BURST + distance.div_duration_f64(FAST_REQUEST));
+        let burst = MIN_BURST + self.distance().div_duration_f64(FAST_REQUEST);
         f64::from(self.in_flight) < burst
             && self.cut_at.is_none_or(|at| now - at >= BURST_PAUSE)
             && now - self.active_at <= self.late_after()
@@ -128,6 +130,10 @@ impl Limit {
         self.in_flight -= sent.count;
         self.active_at = now;
         let round_trip = now - sent.at;
+        if sent.in_flight == sent.count {
+            self.shortest_ever[1] = self.shortest_ever[1].min(round_trip);
+            self.shortest_ever.sort();
+        }
         let round_trips = self.round_trips.get_or_insert(RoundTrips::new(round_trip, now));
         round_trips.record(round_trip, now);
         let shortest = round_trips.shortest_recent();
@@ -150,6 +156,14 @@ impl Limit {
         self.limit = limit.clamp(MIN_LIMIT, MAX_LIMIT);
     }
 
+    /// To a new client, a busy server looks distant. But only distance gives the same delay twice.
+    fn distance(&self) -> Duration {
+        match self.shortest_ever {
+            [_, Duration::MAX] => Duration::ZERO,
+            [first, second] => first.min(MAX_DISTANCE).saturating_sub(4 * (second - first)),
+        }
+    }
+
     fn late_after(&self) -> Duration {
         let shortest = self.round_trips.as_ref().map(RoundTrips::shortest_recent);
         QUEUE_ALLOWANCE + shortest.unwrap_or_default() * 3 / 2
@@ -160,7 +174,6 @@ impl RoundTrips {
     fn new(first: Duration, now: Instant) -> Self {
         Self {
             latest: first,
-            shortest_ever: first,
             shortest_in_epoch: first,
             shortest_in_previous_epoch: first,
             epoch_start: now,
@@ -174,7 +187,6 @@ impl RoundTrips {
         }
         self.latest = round_trip;
         self.shortest_in_epoch = self.shortest_in_epoch.min(round_trip);
-        self.shortest_ever = self.shortest_ever.min(round_trip);
     }
 
     fn shortest_recent(&self) -> Duration {
@@ -308,12 +320,29 @@ mod tests {
         assert!(!limit.has_room());
     }
 
+    fn after_replies(round_trips: [u32; 2]) -> (Limit, Instant) {
+        let mut now = Instant::now();
+        let mut limit = Limit::new(now);
+        for millis in round_trips {
+            let sent = limit.on_send(1, now);
+            now += millis * MILLI;
+            limit.on_reply(sent, Demand::Met, now);
+        }
+        (limit, now)
+    }
+
+    #[test]
+    fn busy_server_is_not_taken_for_a_distant_one() {
+        for round_trips in [[30, 60], [2100, 2000]] {
+            let (mut limit, now) = after_replies(round_trips);
+            limit.on_send(32, now);
+            assert!(!limit.has_room_in_burst(now));
+        }
+    }
+
     #[test]
     fn burst_needs_a_server_that_replies_promptly() {
-        let start = Instant::now();
-        let (mut limit, now) = (Limit::new(start), start + 100 * MILLI);
-        let first = limit.on_send(1, start);
-        limit.on_reply(first, Demand::Met, now);
+        let (mut limit, now) = after_replies([103, 100]);
         let page = limit.on_send(1000, now);
         assert!(!limit.has_room() && limit.has_room_in_burst(now));
         assert!(!limit.has_room_in_burst(now + SECOND), "no reply yet");
