@@ -109,10 +109,14 @@ impl<'a> TicketId<'a> {
     /// Returns this ticket with `cover` in place of its suffix.
     pub(super) fn with_cover(self, cover: Cover) -> String {
         let (client, number) = (self.client.as_str(), self.number);
-        format!(
+        let mut ticket =
+            String::with_capacity(client.len() + number.len() + ":.c999v9999999".len());
+        let _ = write!(
+            ticket,
             "{client}:{number}.c{}v{}",
             cover.cache_length, cover.volume_number
-        )
+        );
+        ticket
     }
 }
 

@@ -211,7 +211,11 @@ impl<T> Core<T> {
 
     pub fn invalidate(&self, key: &str) {
         let remove = || self.store.remove_if(key, |_| true);
-        self.remove_manually(remove, || self.flights.close(&self.locks.entry(key).name));
+        self.remove_manually(remove, || {
+            if !self.flights.is_empty() {
+                self.flights.close(&self.locks.entry(key).name);
+            }
+        });
     }
 
     pub fn clear(&self) {

@@ -162,6 +162,10 @@ impl<T> Flights<T> {
         let _flight = self.0.lock_unpoisoned().remove(name);
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.lock_unpoisoned().is_empty()
+    }
+
     pub fn close_all(&self) {
         self.0.lock_unpoisoned().clear();
     }
