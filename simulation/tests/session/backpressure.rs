@@ -92,6 +92,26 @@ async fn writers_do_not_wait_for_the_releases_of_other_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refill_does_not_share_the_server_with_releases() {
+    let (fleet, client) = full_cache_on_a_slow_server().await;
+    client.cache.clear();
+    fleet.server.take_usage();
+    client.page(0..ENTRIES).await.unwrap();
+    let requests = fleet.server.take_usage().requests;
+    assert!(requests < 1100, "{requests} requests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn evicted_holds_do_not_pile_up_under_overload() {
+    let (fleet, mut client) = full_cache_on_a_slow_server().await;
+    client.cache = Cache::new(client.table.clone(), "small".to_owned(), 1);
+    fleet.server.take_usage();
+    try_join_all((0..4000).map(|key| client.get(key))).await.unwrap();
+    let releases = fleet.server.take_usage().requests - 4000;
+    assert!(releases > 1800, "{releases} releases");
+}
+
+#[tokio::test(start_paused = true)]
 async fn close_sends_the_pending_releases_despite_an_outage() {
     let (fleet, client) = full_cache_on_a_slow_server().await;
     client.cache.clear();

@@ -50,6 +50,10 @@ impl<T> Default for Backlog<T> {
 }
 
 impl<T> Backlog<T> {
+    pub fn len(&self) -> usize {
+        self.requests.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }

@@ -90,6 +90,11 @@ impl Limit {
         f64::from(self.in_flight + 1) <= self.limit
     }
 
+    /// Returns whether one more request leaves half of the limit unused.
+    pub fn has_spare_room(&self) -> bool {
+        2.0 * f64::from(self.in_flight + 1) <= self.limit
+    }
+
     pub fn has_room_in_burst(&self, now: Instant) -> bool {
         let burst = MIN_BURST + self.distance().div_duration_f64(FAST_REQUEST);
         f64::from(self.in_flight) < burst

@@ -35,7 +35,7 @@ use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime::enter_durable_timers;
 use crate::sync::MutexExt;
 
-/// Who needs a request. Each has a backlog, and these take turns, so that none starves.
+/// Who needs a request. Each has a backlog, and all but that of releases take turns.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Priority {
     /// Many others wait for it, so it counts but never waits.
@@ -45,11 +45,16 @@ pub enum Priority {
     Caller,
     /// Renewals and repeated invalidations, which must not wait behind releases.
     Background,
-    /// It gets every other turn, because each miss can evict an entry.
+    /// Nobody waits for it, so it only uses a window that is at least half empty.
     Release,
 }
 
-const PRIORITIES: usize = Priority::Release as usize + 1;
+const RELEASES: usize = Priority::Release as usize;
+const PRIORITIES: usize = RELEASES + 1;
+
+/// Beyond this many, releases also get every other turn. Each miss can evict an entry, so the holds
+/// of an overloaded client would otherwise grow without bound.
+const MAX_WAITING_RELEASES: usize = 2048;
 
 #[derive(Default)]
 pub(super) struct Windows {
@@ -205,30 +210,32 @@ impl Window {
 
 impl State {
     fn admit(&mut self, now: Instant) -> Option<(Job, Sent)> {
-        let round_trip = self.limit.latest_round_trip();
+        let index = self.next_backlog(now)?;
+        self.is_release_due = index != RELEASES;
+        if self.is_release_due {
+            self.turn = index;
+        }
+        let job = self.backlogs[index].pop(self.limit.latest_round_trip(), now)?;
+        let sent = self.limit.on_send(job.requests, now);
+        Some((job, sent))
+    }
+
+    fn next_backlog(&self, now: Instant) -> Option<usize> {
+        let releases = self.backlogs[RELEASES].len();
         let lowest = if self.limit.has_room() {
-            Priority::Release
+            if self.is_release_due && releases > MAX_WAITING_RELEASES {
+                return Some(RELEASES);
+            }
+            Priority::Background
         } else if self.limit.has_room_in_burst(now) {
             Priority::Caller
         } else {
             Priority::Immediate
         };
-        let releases = Priority::Release as usize;
-        let others = (1..=releases).map(|step| (self.turn + step) % releases);
-        let mut order = self
-            .is_release_due
-            .then_some(releases)
-            .into_iter()
-            .chain(others)
-            .chain([releases]);
-        let index = order.find(|&it| it <= lowest as usize && !self.backlogs[it].is_empty())?;
-        self.is_release_due = index != releases;
-        if self.is_release_due {
-            self.turn = index;
-        }
-        let job = self.backlogs[index].pop(round_trip, now)?;
-        let sent = self.limit.on_send(job.requests, now);
-        Some((job, sent))
+        (1..=RELEASES)
+            .map(|step| (self.turn + step) % RELEASES)
+            .find(|&it| it <= lowest as usize && !self.backlogs[it].is_empty())
+            .or((releases > 0 && self.limit.has_spare_room()).then_some(RELEASES))
     }
 
     /// Returns the waiting jobs that fail with this one.
