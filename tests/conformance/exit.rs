@@ -108,6 +108,27 @@ pub async fn exit_releases_cached_and_retained_locks(backend: &Backend) -> Resul
     Ok(())
 }
 
+/// The workers drop the task, the connection and the watchdog in any order.
+pub async fn exit_releases_the_cache_of_a_task(backend: &Backend) -> Result {
+    let observer = backend.client().await;
+    for _ in 0..10 {
+        let url = backend.url();
+        let main = async move {
+            let client = Client::connect(url).await?;
+            let (guard, cache) = (client.lock("job").await?, client.cache("prices", 1));
+            cache.get("tea", async { Ok::<_, LockError>(3) }).await?;
+            tokio::spawn(async move {
+                let _kept = (guard, cache);
+                pending::<()>().await;
+            });
+            anyhow::Ok(())
+        };
+        spawn_blocking(move || Runtime::new()?.block_on(main)).await??;
+        wait_for_names(&observer, &[]).await?;
+    }
+    Ok(())
+}
+
 pub async fn locks_outlive_the_last_synchronous_client(backend: &Backend) -> Result {
     let (url, observer) = (backend.url(), backend.client().await);
     let program = spawn_blocking(move || {

@@ -51,6 +51,7 @@ macro_rules! all_cases {
                 runtime_shutdown_releases_all_but_live_guards,
                 runtime_shutdown_waits_for_blocking_work,
                 exit_releases_cached_and_retained_locks: Caching,
+                exit_releases_the_cache_of_a_task: Caching,
                 locks_outlive_the_last_synchronous_client,
             ],
             lease: [

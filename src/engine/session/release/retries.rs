@@ -39,6 +39,9 @@ struct Retry {
     /// A refusal usually lasts until an operator acts, so such a release makes no probe.
     is_refused: bool,
     needs_warning: bool,
+    /// The session of an entry, until the first retry. The request may have failed because the runtime
+    /// is shutting down, and the exit releases only what is still registered.
+    registered_in: Option<Arc<Session>>,
     /// Dropping it completes [`Finished`].
     _caller: Option<oneshot::Sender<()>>,
 }
@@ -58,13 +61,10 @@ impl Retries {
         error: BackendError,
     ) -> Finished {
         let (caller, finished) = oneshot::channel();
-        // A cache's entries are many, and their leases long. So they neither keep the session alive
-        // nor stop backing off. Once unregistered, one that blocks a waiter is revoked as an orphan.
-        // It is still retried, because not every backend reports a waiter twice.
+        // A cache's entries are many, and their leases long. So they never stop backing off, and are
+        // unregistered early. One that then blocks a waiter is revoked as an orphan. It is still
+        // retried, because not every backend reports a waiter twice.
         let is_entry = ticket.volume().is_some();
-        if is_entry {
-            session.registry.unregister(ticket);
-        }
         let now = Instant::now();
         let retry = Retry {
             ticket: ticket.clone(),
@@ -73,6 +73,7 @@ impl Retries {
             max_backoff: if is_entry { MAX_LEASE } else { MAX_BACKOFF },
             is_refused: false,
             needs_warning: ticket.was_used() && !ticket.is_for_cache(),
+            registered_in: is_entry.then(|| session.clone()),
             _caller: (!is_entry).then_some(caller),
         };
         if let Some(retry) = retry.after_failure(session, &error) {
@@ -114,8 +115,11 @@ impl Retry {
         Some(self)
     }
 
-    async fn send(self, session: Arc<Session>, is_probe: bool) -> Outcome {
+    async fn send(mut self, session: Arc<Session>, is_probe: bool) -> Outcome {
         let ticket = &self.ticket;
+        if let Some(session) = self.registered_in.take() {
+            session.registry.unregister(ticket);
+        }
         let can_wait = (ticket.is_volume() && !ticket.was_used())
             || (ticket.volume().is_some() && ticket.wanted_for().is_none());
         let reply = if can_wait && !is_probe {

@@ -195,17 +195,26 @@ async fn refused_release_is_repeated_slowly_and_only_if_the_hold_was_used() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_are_orphans_at_once_and_released_after_a_long_outage() {
+async fn entries_soon_become_orphans_and_are_released_after_a_long_outage() {
     let outage = start_outage(2 * LEASE);
     let session = start_session(outage.clone());
     let volume = register(&session);
     join_all((0..1000).map(|_| release(&session, &register_entry(&session, &volume)))).await;
+    sleep(2 * RETRY_DELAY).await;
     assert!(!session.registry.any(Ticket::is_release_sent));
 
-    sleep(2 * LEASE + 3 * RETRY_DELAY).await;
+    sleep(2 * LEASE + RETRY_DELAY).await;
     assert_eq!(outage.released.load(Relaxed), 1000);
     let requests = outage.failed.load(Relaxed);
     assert!(requests <= 15 * 1000, "{requests} requests");
+}
+
+/// A runtime that shuts down can drop the connection, then a cache, and only then the watchdog.
+#[tokio::test(start_paused = true)]
+async fn exit_finds_an_entry_whose_release_has_just_failed() {
+    let session = start_session(start_outage(LEASE));
+    release(&session, &register_entry(&session, &register(&session)));
+    assert!(session.registry.any(Ticket::is_release_sent));
 }
 
 #[tokio::test(start_paused = true)]
