@@ -23,6 +23,7 @@ mod costs;
 mod fleet;
 mod history;
 mod node;
+mod renewals;
 mod scripts;
 mod transport;
 mod volume_leases;

@@ -8,7 +8,9 @@
 
 use std::time::Duration;
 
-use crate::protocol::timing::{DEFAULT_LEASE, RECHECK_INTERVAL, WATCHDOG_INTERVAL};
+use crate::protocol::timing::{
+    DEFAULT_LEASE, MAX_PROBE_INTERVAL, RECHECK_INTERVAL, WATCHDOG_INTERVAL,
+};
 
 /// The default length of a volume lease, and so the time for which a crashed reader delays a write.
 ///
@@ -119,6 +121,10 @@ const _: () = {
     assert!(
         ms(WATCHDOG_INTERVAL) <= ms(LEASE) / 3,
         "the watchdog must get two attempts to renew a volume lease"
+    );
+    assert!(
+        ms(LEASE) / 3 <= ms(MAX_PROBE_INTERVAL),
+        "an idle cache must need no probes beside its renewals"
     );
     assert!(
         2 * ms(POLL_INTERVAL) < ms(WRITER_HEAD_START),

@@ -1,5 +1,6 @@
 //! The background task that renews leases, enforces deadlines, and releases holds that have run out.
 
+use std::mem;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::engine::session::release::deferred::defer;
 use crate::engine::session::renewal::{EarlyRenewal, renew, renew_entries};
 use crate::engine::session::shutdown::exit::on_runtime_gone;
 use crate::engine::session::ticket::Ticket;
-use crate::protocol::timing::{EARLY_RENEWAL_DELAY, WATCHDOG_INTERVAL};
+use crate::protocol::timing::{EARLY_RENEWAL_DELAY, MAX_PROBE_INTERVAL, WATCHDOG_INTERVAL};
 
 /// A renewal that stands in for a probe is followed by one if its reply takes longer than this.
 const PROBE_DELAY: Duration = Duration::from_millis(100);
@@ -68,16 +69,25 @@ impl Watchdog {
             let Some(session) = self.session.upgrade() else {
                 return;
             };
-            session.standby.expect_watchdog_within(period);
             session.flush_failures();
             let deadlines = session.renewals.deadlines().clone();
             deadlines.enforce();
-            Pass::collect(&session, period).run(&session);
+            let mut pass = Pass::collect(&session, period);
+            pass.start(&session);
+            session.standby.expect_watchdog_within(pass.renew_at - Instant::now());
             drop(session);
+            let rest_of_period = async {
+                deadlines.enforce_until(pass.renew_at).await;
+                if let Some(session) = self.session.upgrade() {
+                    pass.send_renewals(&session);
+                    session.standby.expect_watchdog_within(next_pass - Instant::now());
+                }
+                deadlines.enforce_until(next_pass).await;
+            };
             tokio::select! {
                 biased;
                 _ = self.shortest_lease.changed() => {}
-                () = deadlines.enforce_until(next_pass) => {}
+                () = rest_of_period => {}
             }
         }
     }
@@ -85,45 +95,47 @@ impl Watchdog {
 
 /// What one pass of the watchdog has to do.
 ///
+/// The holds that become due before the next pass are renewed together, when the first of them is due.
+///
 /// While the client holds anything, each pass also probes the server, because the replacement of a
-/// dead one may grant the same locks to others. A short volume lease is renewed in every other pass,
-/// which serves as the probe of an idle cache. That is too rare with Sentinel or Cluster, where the
-/// manual allows a failover after 3 s.
-#[derive(Default)]
+/// dead one may grant the same locks to others. The renewals of a short volume lease serve as the
+/// probes of an idle cache. That is too rare with Sentinel or Cluster, where the manual allows a
+/// failover after 3 s.
 struct Pass {
     overdue: Vec<Arc<Ticket>>,
-    renewals: Vec<Arc<Ticket>>,
     entries: Vec<Arc<Ticket>>,
+    renewals: Vec<Arc<Ticket>>,
+    renew_at: Instant,
     must_probe: bool,
 }
 
 impl Pass {
     fn collect(session: &Session, period: Duration) -> Self {
-        let (mut pass, mut has_short_volume) = (Self::default(), false);
+        let (now, mut has_short_volume) = (Instant::now(), false);
+        let mut pass = Self {
+            overdue: Vec::new(),
+            entries: Vec::new(),
+            renewals: Vec::new(),
+            renew_at: now + period,
+            must_probe: false,
+        };
         session.registry.visit_active(session.backend.clock()() + period, |ticket| {
             if ticket.is_overdue() {
                 return pass.overdue.push(ticket.clone());
             }
-            let is_short_volume =
-                ticket.is_volume() && ticket.current_lease() / 3 <= 2 * WATCHDOG_INTERVAL;
             if ticket.is_in_use() {
+                let is_short_volume =
+                    ticket.is_volume() && ticket.current_lease() / 3 <= MAX_PROBE_INTERVAL;
                 has_short_volume |= is_short_volume;
                 pass.must_probe |= !is_short_volume;
             }
-            // Other holds are renewed in the last pass before they are due, and this in the next.
-            let lead = if is_short_volume {
-                Duration::ZERO
-            } else {
-                period
-            };
-            if ticket.needs_renewal(lead) {
-                if ticket.is_idle_entry() {
-                    return pass.entries.push(ticket.clone());
+            match ticket.time_to_renewal().filter(|delay| *delay <= period) {
+                Some(_) if ticket.is_idle_entry() => pass.entries.push(ticket.clone()),
+                Some(delay) => {
+                    pass.renew_at = pass.renew_at.min(now + delay);
+                    pass.renewals.push(ticket.clone());
                 }
-                match ticket.begin_renewal() {
-                    true => pass.renewals.push(ticket.clone()),
-                    false => pass.must_probe = true,
-                }
+                None => {}
             }
         });
         pass.must_probe |= match has_short_volume {
@@ -133,15 +145,23 @@ impl Pass {
         pass
     }
 
-    fn run(self, session: &Arc<Session>) {
+    fn start(&mut self, session: &Arc<Session>) {
         // The guard of an overdue hold may live on, but must not block other clients.
-        for ticket in &self.overdue {
-            defer(session, ticket);
+        for ticket in self.overdue.drain(..) {
+            defer(session, &ticket);
         }
         if self.must_probe {
             session.backend.probe();
         }
-        renew_entries(session, self.entries);
+        renew_entries(session, mem::take(&mut self.entries));
+    }
+
+    fn send_renewals(mut self, session: &Arc<Session>) {
+        self.renewals.retain(|it| it.is_in_use() && !it.is_overdue());
+        let unanswered = self.renewals.extract_if(.., |it| !it.begin_renewal()).count();
+        if unanswered > 0 && !self.must_probe {
+            session.backend.probe();
+        }
         if self.renewals.is_empty() {
             return;
         }

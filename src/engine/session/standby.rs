@@ -85,7 +85,9 @@ async fn stand_by(session: Arc<Session>) {
         // This includes the holds that the watchdog is renewing: it may be stuck in the blocked runtime.
         let due = session.registry.filter(|ticket| {
             // A blocked runtime cannot release cached values, so writers must be able to revoke them.
-            !ticket.is_volume() && !ticket.is_overdue() && ticket.needs_renewal(Duration::ZERO)
+            !ticket.is_volume()
+                && !ticket.is_overdue()
+                && ticket.time_to_renewal() == Some(Duration::ZERO)
         });
         if due.is_empty() {
             continue;

@@ -155,15 +155,12 @@ impl Ticket {
         self.state.lock_unpoisoned().unconfirmed_at > Some(sent_at)
     }
 
-    /// Returns whether the hold is in use, and is due for renewal `within` the given time. That is
-    /// normally when a third of a full lease has elapsed.
-    pub fn needs_renewal(&self, within: Duration) -> bool {
+    /// Returns how soon the hold is due for renewal, if it is in use. That is normally when a third of
+    /// a full lease has elapsed.
+    pub fn time_to_renewal(&self) -> Option<Duration> {
         let state = self.state.lock_unpoisoned();
-        state.user.is_some()
-            && state.lease().is_some_and(|lease| {
-                (lease.expires_at - self.now()).saturating_sub(within)
-                    < self.renewal_threshold(&state)
-            })
+        let lease = state.user.and(state.lease())?;
+        Some((lease.expires_at - self.now()).saturating_sub(self.renewal_threshold(&state)))
     }
 
     /// Returns when a cached hold is due for renewal. Until then, only an event can change it.

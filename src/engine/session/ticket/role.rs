@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Ticket;
-use super::state::{Phase, TicketState, expiry};
+use super::state::{Phase, TicketState, expiry, trusted_part};
 use crate::protocol::Grant;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::sync::MutexExt;
@@ -205,7 +205,7 @@ impl Ticket {
         let lease = self.lease_in(state);
         if self.is_volume() {
             // At the usual pace, so that a longer lease does not outlast its cause.
-            return lease - self.usual_lease() / 3;
+            return trusted_part(lease).saturating_sub(self.usual_lease() / 3);
         }
         if lease != COVERED_LEASE || self.volume().is_none() {
             return lease * 2 / 3;

@@ -201,7 +201,12 @@ impl User {
     }
 }
 
-/// Returns when the client stops trusting a lease, allowing 1% plus 10 ms for clock drift.
+/// Returns when the client stops trusting a lease.
 pub fn expiry(start: Instant, lease: Duration) -> Instant {
-    start + (lease - lease / 100).saturating_sub(Duration::from_millis(10))
+    start + trusted_part(lease)
+}
+
+/// Allows 1% plus 10 ms for clock drift.
+pub fn trusted_part(lease: Duration) -> Duration {
+    (lease - lease / 100).saturating_sub(Duration::from_millis(10))
 }
