@@ -1,6 +1,10 @@
 //! Helpers for the standard library's synchronization primitives.
+//!
+//! The tests of races between threads replace this module, and switch threads wherever it is used. So
+//! take every lock through it, and import an atomic from it if the order of its accesses matters.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+pub use std::sync::atomic;
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub trait MutexExt<T> {
     /// Locks the mutex, ignoring poisoning. The crate's critical sections run no user code, and
@@ -8,8 +12,24 @@ pub trait MutexExt<T> {
     fn lock_unpoisoned(&self) -> MutexGuard<'_, T>;
 }
 
+/// Like [`MutexExt`].
+pub trait RwLockExt<T> {
+    fn read_unpoisoned(&self) -> RwLockReadGuard<'_, T>;
+    fn write_unpoisoned(&self) -> RwLockWriteGuard<'_, T>;
+}
+
 impl<T> MutexExt<T> for Mutex<T> {
     fn lock_unpoisoned(&self) -> MutexGuard<'_, T> {
         self.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T> RwLockExt<T> for RwLock<T> {
+    fn read_unpoisoned(&self) -> RwLockReadGuard<'_, T> {
+        self.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write_unpoisoned(&self) -> RwLockWriteGuard<'_, T> {
+        self.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

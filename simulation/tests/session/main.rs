@@ -3,7 +3,7 @@
 //! Start at `history`, which runs a random `workload` on one simulated `node` or a Redlock quorum
 //! of them. The `checker` panics on a violation. `whole_client` uses the same network without its
 //! random faults, and checks progress while one party is stuck. `costs` and the overload test run a
-//! `fleet`, whose server takes time for each request.
+//! `fleet`, whose server takes time for each request. `threads` interleaves two threads.
 
 use std::fmt;
 use std::panic::catch_unwind;
@@ -25,6 +25,8 @@ mod history;
 mod node;
 mod renewals;
 mod scripts;
+mod sync;
+mod threads;
 mod transport;
 mod volume_leases;
 mod whole_client;
@@ -49,7 +51,6 @@ library_modules! {
     protocol = "../../../src/protocol/mod.rs";
     quorum = "../../../src/backend/redlock/quorum/mod.rs";
     runtime = "../../../src/runtime/mod.rs";
-    sync = "../../../src/sync.rs";
     telemetry = "../../../src/telemetry/mod.rs";
 }
 

@@ -14,7 +14,6 @@
 use std::future::poll_fn;
 use std::mem;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
@@ -25,6 +24,7 @@ use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::LOCAL_HANDOFF_WINDOW;
 use crate::sync::MutexExt;
+use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 
 #[derive(Default)]
 pub struct LocalQueue {

@@ -6,13 +6,13 @@
 use std::borrow::Borrow;
 use std::collections::HashSet;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
 
 use tokio::time::Instant;
 
 use super::eviction::{Displaced, Queues, Usage};
 use crate::engine::{CachedRead, Generation};
-use crate::sync::MutexExt;
+use crate::sync::{MutexExt, RwLockExt};
 
 const MAX_SHARDS: usize = 64;
 
@@ -95,8 +95,7 @@ impl<T> Store<T> {
     }
 
     pub fn find<R>(&self, key: &str, query: impl FnOnce(&Entry<T>) -> Option<R>) -> Option<R> {
-        let entries = self.shard(key).0.read();
-        query(&entries.unwrap_or_else(PoisonError::into_inner).get(key)?.0)
+        query(&self.shard(key).0.read_unpoisoned().get(key)?.0)
     }
 
     pub fn insert(&self, entry: Entry<T>) -> Displaced<Entry<T>> {
@@ -169,7 +168,7 @@ pub fn hash(key: &str) -> u64 {
 
 impl<T> Shard<T> {
     fn write(&self) -> RwLockWriteGuard<'_, HashSet<ByKey<T>>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write_unpoisoned()
     }
 }
 

@@ -4,7 +4,6 @@
 //! It is sent at once if a writer waits for it, or if its own client acquires the same name.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use super::{on_answered, release};
@@ -15,6 +14,7 @@ use crate::engine::session::window::{Job, Priority};
 use crate::protocol::{Operation, Result};
 use crate::runtime::is_thread_exiting;
 use crate::sync::MutexExt;
+use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 type ByName = BTreeMap<Arc<str>, Arc<Ticket>>;
 

@@ -9,7 +9,6 @@
 //!
 //! The stage only advances. A runtime shutdown skips to `Closed`.
 
-use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Notify, watch};
@@ -17,6 +16,7 @@ use tokio::sync::{Notify, watch};
 use crate::engine::session::ticket::PinnedTicket;
 use crate::error::LockError;
 use crate::sync::MutexExt;
+use crate::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {

@@ -3,9 +3,8 @@
 //! Each is independent of the others and of the [`TicketState`](super::state::TicketState), so all
 //! accesses are relaxed. The [module's table](super) says who changes which.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering::Relaxed};
-
 use super::Ticket;
+use crate::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering::Relaxed};
 
 #[derive(Default, Debug)]
 pub(super) struct Atomics {

@@ -15,7 +15,6 @@
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -25,6 +24,7 @@ use super::state::{Phase, TicketState, expiry, trusted_part};
 use crate::protocol::Grant;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::sync::MutexExt;
+use crate::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 #[derive(Debug)]
 pub enum Role {
