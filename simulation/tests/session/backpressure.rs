@@ -4,21 +4,17 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::poll;
 use tokio::sync::mpsc::unbounded_channel;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use crate::clock::Clock;
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::error::LockError;
 use crate::fleet::{Client, Fleet, NEAR, Speed};
 use crate::locks::{Cache, Cached};
-use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Kind, LockInfo, Operation, Reply, Request, Result,
-};
-use crate::{MILLI, SECOND};
+use crate::protocol::{Backend, BackendHandle, Kind};
+use crate::{MILLI, SECOND, shards};
 
 /// One request for each keeps the slow server busy for five seconds.
 const ENTRIES: usize = 1000;
@@ -172,60 +168,32 @@ async fn wait_for_the_next_write_outlasts_a_reconnect() {
     promptly(async { tokio::try_join!(wait, write) }).await;
 }
 
-/// Stores the names that end in an odd digit on its second server.
-struct TwoShards([Arc<dyn Backend>; 2]);
-
-fn shard(name: &str) -> usize {
-    name.ends_with(['1', '3', '5', '7', '9']).into()
-}
-
-#[async_trait]
-impl Backend for TwoShards {
-    fn capabilities(&self) -> Capabilities {
-        crate::transport::CAPABILITIES
-    }
-
-    fn clock(&self) -> Clock {
-        Instant::now
-    }
-
-    fn is_same_shard(&self, name: &str, other: &str) -> bool {
-        shard(name) == shard(other)
-    }
-
-    async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        self.0[shard(&request.lock)].call(operation, request).await
-    }
-
-    async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {
-        self.0[shard(name)].inspect(name).await
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn stuck_shard_does_not_hold_up_the_other() {
     let servers = [Fleet::new(NEAR), Fleet::new(NEAR)];
-    let backend = Arc::new(TwoShards(
-        servers.each_ref().map(|it| backend(&it.client())),
-    ));
+    let connect = |server: &Fleet| BackendHandle {
+        backend: backend(&server.client()),
+        events: unbounded_channel().1,
+    };
     let config = SessionConfig {
         client_id: "sharded".to_owned(),
         lease: 30 * SECOND,
         unavailable_after: 10 * SECOND,
     };
-    let (_sender, events) = unbounded_channel();
-    let session = Session::start(BackendHandle { backend, events }, config);
+    let session = Session::start(shards::open(servers.iter().map(connect).collect()), config);
     let cache = Cache::new(
         LockTable::new(session, IdlePolicy::Release),
         "c".to_owned(),
         ENTRIES,
     );
     let get = async |key: usize| cache.get(&key.to_string(), ready(Ok::<_, LockError>(()))).await;
-    get(1).await.unwrap();
+    let keys_on =
+        |shard| (0..ENTRIES).filter(move |key| shards::shard_of(&format!("c:{key}"), 2) == shard);
+    try_join_all(keys_on(1).take(1).map(get)).await.unwrap();
     servers[1].server.stall(600 * SECOND);
     tokio::select! {
         biased;
-        _ = join_all((3..ENTRIES).step_by(2).map(get)) => panic!("the shard is stuck"),
-        _ = promptly(try_join_all((0..ENTRIES).step_by(2).map(get))) => {}
+        _ = join_all(keys_on(1).map(get)) => panic!("the shard is stuck"),
+        _ = promptly(try_join_all(keys_on(0).map(get))) => {}
     }
 }

@@ -25,6 +25,7 @@ mod history;
 mod node;
 mod renewals;
 mod scripts;
+mod shards;
 mod sync;
 mod threads;
 mod transport;

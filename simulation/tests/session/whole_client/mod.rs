@@ -38,6 +38,7 @@ use self::observer::Violation;
 use self::program::Program;
 use self::run::run;
 use self::shrink::shrink;
+use crate::{one_in, pick};
 
 /// How many failures of one property are shrunk and printed.
 const EXAMPLES: usize = 3;
@@ -47,13 +48,18 @@ const DEFAULT_PROGRAMS: u64 = 1200;
 
 fn generate(seed: u64) -> Program {
     fastrand::seed(seed);
-    match seed % 30 {
+    let mut program = match seed % 30 {
+        _ if seed % 60 == 39 => return traffic::one_shard_down(),
         _ if seed % 60 == 9 => traffic::overlapping_batches(),
         0..10 => traffic::healthy(),
         10..12 => traffic::one_sick_party(),
         12 => traffic::cycle(),
         _ => generator::generate(),
+    };
+    if one_in(3) {
+        (program.shards, program.faulty_shard) = (2, pick(&[None, Some(0), Some(1)]));
     }
+    program
 }
 
 #[test]

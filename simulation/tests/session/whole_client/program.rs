@@ -34,6 +34,9 @@ pub struct Program {
     pub cache_lease: Option<Duration>,
     pub keeps_free: bool,
     pub round_trips: [Duration; CLIENTS],
+    pub shards: usize,
+    /// The only shard that a fault of the network or the server affects. `None` stands for all.
+    pub faulty_shard: Option<usize>,
     pub tasks: Vec<Task>,
 }
 
@@ -197,6 +200,8 @@ impl Program {
             cache_lease: None,
             keeps_free: false,
             round_trips: [Duration::ZERO; CLIENTS],
+            shards: 1,
+            faulty_shard: None,
             tasks,
         }
     }

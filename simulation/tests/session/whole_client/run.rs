@@ -117,7 +117,9 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
     };
     let remaining_hold = || {
         (0..CLIENTS).for_each(|client| world.drop_caches(client));
-        let locks = NAMES.iter().filter_map(|name| world.node.inspect(name));
+        let locks = NAMES
+            .iter()
+            .filter_map(|name| world.nodes.iter().find_map(|it| it.inspect(name)));
         let mut tickets = locks.flat_map(|lock| lock.holders.into_iter().chain(lock.waiters));
         tickets.find(|ticket| is_open(&ticket.client))
     };
@@ -133,7 +135,7 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
 
     join_all((0..CLIENTS).map(|client| world.close(client))).await;
     let tasks = || Handle::current().metrics().num_alive_tasks();
-    let is_connected = |id| !world.node.connection(id).is_closed();
+    let is_connected = |id| world.nodes.iter().any(|it| !it.connection(id).is_closed());
     let is_gone = || tasks() == 0 && !world.clients.iter().any(|it| is_connected(&it.id));
     let is_gone = eventually(SECOND, is_gone).await;
     let detail = || format!("closed clients have {} tasks, or a connection", tasks());

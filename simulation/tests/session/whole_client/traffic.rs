@@ -13,6 +13,7 @@ use super::program::{
     Program, ROWS, SICK_CLIENT, Step, Style, Target, Task,
 };
 use crate::protocol::Kind;
+use crate::shards::shard_of;
 use crate::{MILLI, SECOND, one_in, pick, up_to};
 
 const LEASE: Duration = Duration::from_secs(30);
@@ -178,6 +179,38 @@ pub fn one_sick_party() -> Program {
     let lookups = Step::new(Action::Arrivals { count, period }, [traffic.lookup()]);
     let others = vec![traffic.task(vec![lookups]), sick];
     program.tasks = [traffic.writers(), jobs, others].concat();
+    program
+}
+
+/// Every client loses the shard that it used first. The keys on the other are still cached and written.
+pub fn one_shard_down() -> Program {
+    let mut program = Program::new(Mode::Healthy, LEASE, Vec::new());
+    let traffic = Traffic::new(&mut program, CLIENTS);
+    (program.shards, program.faulty_shard) = (2, Some(shard_of(KEYS[0], 2)));
+    let unwritten = *ROWS.iter().find(|row| shard_of(row, 2) == shard_of(HOT, 2)).unwrap();
+    let look_up = |key, load| {
+        let lookup = Lookup {
+            bound: Some(traffic.slack),
+            ..Lookup::new(key, Form::GetWith)
+        };
+        Step::new(Action::Lookup(lookup), [sleep(load)])
+    };
+    let outage = pick(&[Fault::Partition, Fault::Disconnect])(1000 * SECOND);
+    program.tasks = traffic.writers();
+    for client in 0..CLIENTS {
+        let (count, period) = (10, traffic.load + traffic.slack);
+        let steps = vec![
+            look_up(KEYS[0], MILLI),
+            fault(outage),
+            sleep(SECOND),
+            look_up(unwritten, MILLI),
+            Step::new(Action::Arrivals { count, period }, [traffic.lookup()]),
+            sleep(10 * SECOND),
+            // Only a hit keeps the bound.
+            look_up(unwritten, 20 * SECOND),
+        ];
+        program.tasks.push(Task { client, steps });
+    }
     program
 }
 

@@ -1,4 +1,4 @@
-//! The server and clients that a program runs on, and the faults that it can cause.
+//! The servers and clients that a program runs on, and the faults that it can cause.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -15,12 +15,15 @@ use super::signal::Signal;
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::locks::{Cache, Cached};
 use crate::node::Node;
-use crate::{SECOND, transport};
+use crate::{SECOND, shards, transport};
 
 pub const UNAVAILABLE_AFTER: Duration = Duration::from_secs(4);
 
 pub struct World {
-    pub node: Arc<Node>,
+    /// One for each shard.
+    pub nodes: Vec<Arc<Node>>,
+    /// Those that a fault of the network or the server affects.
+    faulty_nodes: Vec<Arc<Node>>,
     pub clients: Vec<Process>,
     pub mode: Mode,
     pub lease: Duration,
@@ -70,8 +73,8 @@ impl Caches {
 
 impl World {
     pub fn new(program: &Program, fault: Option<Fault>) -> Arc<Self> {
-        let node = Node::new(LOCK_SCRIPT);
-        node.heal();
+        let nodes = Vec::from_iter((0..program.shards).map(|_| Node::new(LOCK_SCRIPT)));
+        nodes.iter().for_each(|node| node.heal());
         let connect = |index: usize| {
             let id = format!("c{index}");
             let config = SessionConfig {
@@ -83,8 +86,11 @@ impl World {
                 true => IdlePolicy::Retain,
                 false => IdlePolicy::Release,
             };
-            let session = Session::start(transport::open(&node, &id), config);
-            *node.connection(&id).round_trip.lock().unwrap() = program.round_trips[index];
+            let handles = nodes.iter().map(|node| transport::open(node, &id)).collect();
+            let session = Session::start(shards::open(handles), config);
+            for node in &nodes {
+                *node.connection(&id).round_trip.lock().unwrap() = program.round_trips[index];
+            }
             let table = LockTable::new(session, idle_policy);
             let caches = Caches::new(&table, program.cache_capacity, program.cache_lease);
             Process {
@@ -96,7 +102,8 @@ impl World {
         };
         Arc::new(Self {
             clients: (0..CLIENTS).map(connect).collect(),
-            node,
+            faulty_nodes: program.faulty_shard.map_or(&nodes[..], |it| &nodes[it..=it]).to_vec(),
+            nodes,
             mode: program.mode,
             lease: program.lease,
             cache_lease: program.cache_lease,
@@ -143,43 +150,54 @@ impl World {
 
     pub fn kill(&self, client: usize) {
         self.impair(client, |state| state.is_killed = true);
-        self.node.close(&self.node.connection(&self.clients[client].id));
+        for node in &self.nodes {
+            node.close(&node.connection(&self.clients[client].id));
+        }
     }
 
-    pub fn pause(self: &Arc<Self>, client: usize, length: Duration) {
+    pub fn pause(&self, client: usize, length: Duration) {
         let until = Instant::now() + length;
         self.impair(client, |state| state.paused_until = Some(until));
-        self.partition(client, length);
+        self.cut_off(client, self.nodes.clone(), length);
     }
 
-    pub fn partition(self: &Arc<Self>, client: usize, length: Duration) {
+    pub fn partition(&self, client: usize, length: Duration) {
         self.impair(client, |_| ());
-        let (node, id) = (self.node.clone(), self.clients[client].id.clone());
-        node.cut_off(&id);
-        self.after(length, move || node.reconnect(&node.connection(&id)));
+        self.cut_off(client, self.faulty_nodes.clone(), length);
     }
 
-    pub fn disconnect(self: &Arc<Self>, client: usize, length: Duration) {
-        self.impair(client, |_| ());
-        let node = self.node.clone();
-        let connection = node.connection(&self.clients[client].id);
-        node.disconnect(&connection);
-        self.after(length, move || node.reconnect(&connection));
-    }
-
-    pub fn fail_over(self: &Arc<Self>, length: Duration) {
-        let node = self.node.clone();
-        for (client, Process { id, .. }) in self.clients.iter().enumerate() {
-            self.impair(client, |_| ());
-            node.disconnect(&node.connection(id));
+    fn cut_off(&self, client: usize, nodes: Vec<Arc<Node>>, length: Duration) {
+        for node in nodes {
+            let id = self.clients[client].id.clone();
+            node.cut_off(&id);
+            self.after(length, move || node.reconnect(&node.connection(&id)));
         }
-        self.after(length, move || node.fail_over());
     }
 
-    pub fn fill_server(self: &Arc<Self>, length: Duration) {
-        let node = self.node.clone();
-        node.server().db.is_full = true;
-        self.after(length, move || node.server().db.is_full = false);
+    pub fn disconnect(&self, client: usize, length: Duration) {
+        self.impair(client, |_| ());
+        for node in self.faulty_nodes.clone() {
+            let connection = node.connection(&self.clients[client].id);
+            node.disconnect(&connection);
+            self.after(length, move || node.reconnect(&connection));
+        }
+    }
+
+    pub fn fail_over(&self, length: Duration) {
+        for node in self.faulty_nodes.clone() {
+            for (client, Process { id, .. }) in self.clients.iter().enumerate() {
+                self.impair(client, |_| ());
+                node.disconnect(&node.connection(id));
+            }
+            self.after(length, move || node.fail_over());
+        }
+    }
+
+    pub fn fill_server(&self, length: Duration) {
+        for node in self.faulty_nodes.clone() {
+            node.server().db.is_full = true;
+            self.after(length, move || node.server().db.is_full = false);
+        }
     }
 
     /// Closes the client from another task, as a signal handler would.

@@ -1,0 +1,106 @@
+//! A [`Backend`] that spreads names over several others, as a cluster does.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::sync::mpsc::unbounded_channel;
+
+use crate::clock::Clock;
+use crate::protocol::{
+    Backend, BackendHandle, Capabilities, FencedWrite, LockInfo, Operation, Reply, Request, Result,
+};
+
+struct Shards(Vec<Arc<dyn Backend>>);
+
+/// Names that differ by one in a single character are on different shards.
+pub fn shard_of(name: &str, shards: usize) -> usize {
+    name.bytes().map(usize::from).sum::<usize>() % shards
+}
+
+/// Like the Redis backend, it reports each shard's disconnect as one of the whole client.
+pub fn open(mut handles: Vec<BackendHandle>) -> BackendHandle {
+    if handles.len() == 1 {
+        return handles.remove(0);
+    }
+    let (merged, events) = unbounded_channel();
+    let backend = Arc::new(Shards(
+        handles.iter().map(|it| it.backend.clone()).collect(),
+    ));
+    for BackendHandle { mut events, .. } in handles {
+        let merged = merged.clone();
+        tokio::spawn(async move {
+            while let Some(event) = events.recv().await {
+                let _ = merged.send(event);
+            }
+        });
+    }
+    BackendHandle { backend, events }
+}
+
+impl Shards {
+    fn of(&self, name: &str) -> &dyn Backend {
+        &*self.0[shard_of(name, self.0.len())]
+    }
+}
+
+#[async_trait]
+impl Backend for Shards {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            renewal_batch_size: 1,
+            ..self.0[0].capabilities()
+        }
+    }
+
+    fn clock(&self) -> Clock {
+        self.0[0].clock()
+    }
+
+    fn is_connected(&self) -> bool {
+        self.0.iter().all(|shard| shard.is_connected())
+    }
+
+    fn is_connected_for(&self, name: &str) -> bool {
+        self.of(name).is_connected()
+    }
+
+    fn can_change_primary(&self) -> bool {
+        true
+    }
+
+    fn is_sharded(&self) -> bool {
+        true
+    }
+
+    fn is_same_shard(&self, name: &str, other: &str) -> bool {
+        shard_of(name, self.0.len()) == shard_of(other, self.0.len())
+    }
+
+    fn close(&self) {
+        self.0.iter().for_each(|shard| shard.close());
+    }
+
+    async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
+        self.of(&request.lock).call(operation, request).await
+    }
+
+    async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.of(name).inspect(name).await
+    }
+
+    async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.of(name).inspect_holders(name).await
+    }
+
+    async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {
+        self.of(name).write_fenced(name, token, value).await
+    }
+
+    async fn write_record(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {
+        self.of(name).write_record(name, token, value).await
+    }
+
+    async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
+        self.of(name).read_fenced(name).await
+    }
+}
