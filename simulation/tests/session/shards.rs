@@ -56,10 +56,6 @@ impl Backend for Shards {
         self.0[0].clock()
     }
 
-    fn is_connected(&self) -> bool {
-        self.0.iter().all(|shard| shard.is_connected())
-    }
-
     fn is_connected_for(&self, name: &str) -> bool {
         self.of(name).is_connected()
     }

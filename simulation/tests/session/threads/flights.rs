@@ -4,7 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::scheduler::{Race, explore};
 use super::{KEY, MOMENT, Task};
@@ -67,15 +67,20 @@ fn load_that_is_cancelled_for_a_writer_shares_nothing() {
         let (fleet, limit) = (Fleet::new(NEAR), 5 * SECOND);
         let cache = &fleet.client().cache.lease(limit);
         let mut leader = finishing_load(race, cache);
-        let write = tokio::spawn(fleet.client().write(0));
+        let mut write = tokio::spawn(fleet.client().write(0));
         race.block_on(sleep(limit));
         assert!(!write.is_finished());
+        // The write has to wait if the other thread is preempted after the load has ended.
         let write_and_look_up = || {
-            race.block_on(write).unwrap().unwrap();
-            start_lookup(cache)
+            race.block_on(timeout(SECOND, &mut write)).ok()?.unwrap().unwrap();
+            Some(start_lookup(cache))
         };
         let ((), later) = race.run(|| leader.poll(), write_and_look_up);
         let _ = leader.finish(race);
+        let later = later.unwrap_or_else(|| {
+            Task::new(write).finish(race).unwrap().unwrap();
+            start_lookup(cache)
+        });
         assert_eq!(*later.finish(race).unwrap(), NEW);
     });
 }

@@ -108,7 +108,8 @@ impl Race {
         self.runtime.block_on(future)
     }
 
-    /// Runs the two threads. At most one of them may call [`block_on`](Self::block_on).
+    /// Runs the two threads. At most one of them may call [`block_on`](Self::block_on). A preempted
+    /// thread stands still in virtual time, so the other must not wait for it without a timeout.
     pub fn run<A: Send, B: Send>(
         &self,
         first: impl FnOnce() -> A + Send,
