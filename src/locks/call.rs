@@ -245,9 +245,37 @@ impl Lock {
 }
 
 impl Guard {
-    /// Like [`Lock::call`], for a lock that is already acquired.
-    pub(super) async fn call<Fut, T, E>(self, work: impl FnOnce(Held) -> Fut) -> Result<T, E>
+    /// Like [`Lock::call`], for a lock that is already acquired. The wait and the work are then separate
+    /// futures, so a job runner that is told to stop can leave the queue and still finish its job.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work`. If the lock is lost, `work` is cancelled or never starts, and the
+    /// error is [`LockError::Interrupted`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work` and then releases the lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// # let shutdown = std::future::pending::<()>();
+    /// # async fn render_report() -> anyhow::Result<()> { Ok(()) }
+    /// let guard = tokio::select! {
+    ///     biased;
+    ///     () = shutdown => return Ok(()),
+    ///     guard = client.fair_lock("reports").lock() => guard?,
+    /// };
+    /// guard.call(|_| render_report()).await
+    /// # }
+    /// ```
+    pub async fn call<F, Fut, T, E>(self, work: F) -> Result<T, E>
     where
+        F: FnOnce(Held) -> Fut,
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,
     {
