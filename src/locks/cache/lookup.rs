@@ -93,7 +93,8 @@ impl<T> Core<T> {
         if !is_inline {
             job.leaders().for_each(FlightLeader::move_to_task);
         }
-        let run = job.run(load.map_err(Arc::new), |error| {
+        // With `TryFutureExt::map_err`, rustc cannot prove the caller's future `Send` for a boxed error.
+        let run = job.run(async { load.await.map_err(Arc::new) }, |error| {
             Some(error.clone() as SharedError)
         });
         if is_inline {
