@@ -56,7 +56,7 @@ impl<T> Miss<'_, T> {
     fn cached_value(&self, leader: &FlightLeader<T>) -> Option<Arc<T>> {
         let value = leader.close_if(|| self.core.valid_value(self.options, self.key));
         if value.is_none() {
-            self.core.remove_invalid(self.options, self.key);
+            self.core.remove_invalid(self.key);
         }
         value
     }
@@ -83,9 +83,7 @@ impl<T> Miss<'_, T> {
             self.core.insert(leader, &loaded, Some(protection));
             return Access::Revalidated(value);
         }
-        self.core.remove_if(self.options, self.key, |standing| {
-            standing == Standing::Lapsed
-        });
+        self.core.remove_if(self.key, Standing::Lapsed);
         Access::Locked(protection)
     }
 }

@@ -173,8 +173,10 @@ impl<T> Core<T> {
         self.sweep();
         // The new entry's hold is already on the backend, so an old one has to make up for it.
         let is_cacheable = loaded.value.is_some() && protection.is_some();
+        let key = &leader.name()[self.locks.key_start()..];
         if is_cacheable
             && self.locks.session().backend.is_crowded()
+            && self.store.find(key, |_| Some(())).is_none()
             && self.store.shrink().evicted.is_some()
         {
             self.metrics.removed(Removal::Evicted);
@@ -195,16 +197,23 @@ impl<T> Core<T> {
                     loaded.at,
                 );
                 displaced = self.store.insert(entry);
+            } else if loaded.value.is_none() {
+                displaced.replaced = self.store.remove_if(key, |_| true);
             }
         });
+        // A lapsed entry keeps its value when it gets a new hold.
+        if let Some(old) = &displaced.replaced
+            && !loaded.value.as_ref().is_some_and(|new| Arc::ptr_eq(new, &old.value))
+        {
+            self.count_removal(old, Removal::MaxAge);
+        }
         if displaced.evicted.is_some() {
             self.metrics.removed(Removal::Evicted);
         }
         // If the hold ended before the entry was stored, a sweep may already have consumed that
         // notice without finding the entry.
-        if let Some(ticket) = ticket.filter(|ticket| ticket.is_ended()) {
-            let key = &ticket.request.lock[self.locks.key_start()..];
-            self.remove_invalid(&Options::default(), key);
+        if ticket.is_some_and(|ticket| ticket.is_ended()) {
+            self.remove_invalid(key);
         }
         is_shared
     }
@@ -246,7 +255,7 @@ impl<T> Core<T> {
         }
         let ended = self.ended.take();
         for name in ended.names {
-            self.remove_invalid(&Options::default(), &name[self.locks.key_start()..]);
+            self.remove_invalid(&name[self.locks.key_start()..]);
         }
         if let (true, Locks::Keyed { generations, .. }) = (ended.has_generation, &self.locks) {
             let remaining = generations.remaining();
@@ -254,7 +263,7 @@ impl<T> Core<T> {
                 generation.is_released() && !remaining.iter().any(|it| it.is_same_as(generation))
             };
             for entry in self.store.remove_where(is_over) {
-                self.count_removal(&Options::default(), &entry);
+                self.count_removal(&entry, Removal::Lost);
             }
         }
     }
@@ -290,24 +299,24 @@ impl<T> Core<T> {
         }
     }
 
-    pub fn remove_invalid(&self, options: &Options, key: &str) {
-        self.remove_if(options, key, |standing| standing == Standing::Invalid);
+    /// An entry that is merely too old for one handle stays for the others, until a load replaces it.
+    pub fn remove_invalid(&self, key: &str) {
+        self.remove_if(key, Standing::Invalid);
     }
 
-    pub fn remove_if(&self, options: &Options, key: &str, condition: impl Fn(Standing) -> bool) {
-        if let Some(entry) = self.store.remove_if(key, |entry| condition(options.status(entry))) {
-            self.count_removal(options, &entry);
+    pub fn remove_if(&self, key: &str, standing: Standing) {
+        let matches = |entry: &Entry<T>| Options::default().status(entry) == standing;
+        if let Some(entry) = self.store.remove_if(key, matches) {
+            self.count_removal(&entry, Removal::Lost);
         }
     }
 
-    fn count_removal(&self, options: &Options, entry: &Entry<T>) {
+    fn count_removal(&self, entry: &Entry<T>, unless_written: Removal) {
         let is_written = entry.read.ticket.is_contended() || entry.generation.is_cleared();
         self.metrics.removed(if is_written {
             Removal::Write
-        } else if options.time_left(entry).is_zero() {
-            Removal::MaxAge
         } else {
-            Removal::Lost
+            unless_written
         });
     }
 

@@ -68,6 +68,8 @@ enum Readmission {
 pub struct Displaced<E> {
     /// The entry that had to make room.
     pub evicted: Option<Arc<E>>,
+    /// The previous entry for the same key.
+    pub replaced: Option<Arc<E>>,
     /// Entries that are no longer in the cache. These may be the last references to them.
     pub others: Vec<Arc<E>>,
 }
@@ -76,6 +78,7 @@ impl<E> Displaced<E> {
     pub fn new() -> Self {
         Self {
             evicted: None,
+            replaced: None,
             others: Vec::new(),
         }
     }

@@ -252,6 +252,10 @@ pub async fn drive<T, F: Future>(leaders: &[&FlightLeader<T>], mut work: Pin<&mu
 }
 
 impl<T> FlightLeader<T> {
+    pub fn name(&self) -> &str {
+        &self.flight.name
+    }
+
     /// Records that a new task is about to continue the work. Its worker may be blocked.
     pub fn move_to_task(&self) {
         self.attempt.set_polling(Polling::Woken(Instant::now()));

@@ -100,13 +100,16 @@ impl<T> Store<T> {
 
     pub fn insert(&self, entry: Entry<T>) -> Displaced<Entry<T>> {
         let (entry, mut queues) = (Arc::new(entry), self.queues.lock_unpoisoned());
-        let replaced = self.take(&mut queues, entry.key(), |_| true);
+        // Hits find the old entry until the new one is there.
+        let shard = self.shard(entry.key());
+        if let Some(ByKey(old)) = shard.0.read_unpoisoned().get(entry.key()) {
+            queues.remove(old);
+        }
         let mut displaced = queues.insert(&entry);
-        displaced.others.extend(replaced);
         if let Some(evicted) = &displaced.evicted {
             self.shard(evicted.key()).write().remove(evicted.key());
         }
-        self.shard(entry.key()).write().insert(ByKey(entry));
+        displaced.replaced = shard.write().replace(ByKey(entry)).map(|old| old.0);
         displaced
     }
 
@@ -125,7 +128,12 @@ impl<T> Store<T> {
         key: &str,
         condition: impl FnOnce(&Entry<T>) -> bool,
     ) -> Option<Arc<Entry<T>>> {
-        self.take(&mut self.queues.lock_unpoisoned(), key, condition)
+        let mut queues = self.queues.lock_unpoisoned();
+        let mut entries = self.shard(key).write();
+        if !condition(&entries.get(key)?.0) {
+            return None;
+        }
+        entries.take(key).map(|entry| entry.0).inspect(|entry| queues.remove(entry))
     }
 
     pub fn remove_where(&self, condition: impl Fn(&Entry<T>) -> bool) -> Vec<Arc<Entry<T>>> {
@@ -137,19 +145,6 @@ impl<T> Store<T> {
         removed.sort_unstable_by_key(|entry| entry.read.ticket.sequence);
         removed.iter().for_each(|entry| queues.remove(entry));
         removed
-    }
-
-    fn take(
-        &self,
-        queues: &mut Queues<Entry<T>>,
-        key: &str,
-        condition: impl FnOnce(&Entry<T>) -> bool,
-    ) -> Option<Arc<Entry<T>>> {
-        let mut entries = self.shard(key).write();
-        if !condition(&entries.get(key)?.0) {
-            return None;
-        }
-        entries.take(key).map(|entry| entry.0).inspect(|entry| queues.remove(entry))
     }
 
     /// Colliding keys only share a lock: the set within a shard has a keyed hash.

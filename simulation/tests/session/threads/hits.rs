@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
 use super::scheduler::{Race, explore};
 use super::{KEY, Task};
@@ -53,4 +54,17 @@ fn no_hit_finds_an_entry_that_another_thread_is_about_to_sweep() {
             assert_eq!(lookup.finish(race), 2);
         });
     }
+}
+
+#[test]
+fn refresh_through_another_handle_leaves_no_gap() {
+    explore(1, |race| {
+        let cache = warm_cache(race, &Fleet::new(NEAR));
+        let refresher = cache.clone().max_age(Duration::ZERO);
+        let (hit, refreshed) = race.run(
+            || cache.get_if_cached(KEY),
+            || race.block_on(get(&refresher, 2)),
+        );
+        assert!(hit.is_some() && refreshed == 2);
+    });
 }
