@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::error::LockError;
-use crate::fleet::{Client, Fleet, NEAR, Speed};
+use crate::fleet::{Client, Fleet, NEAR, Speed, work};
 use crate::locks::{Cache, Cached};
 use crate::protocol::{Backend, BackendHandle, Kind};
 use crate::{MILLI, SECOND, shards};
@@ -95,6 +95,25 @@ async fn refill_does_not_share_the_server_with_releases() {
     client.page(0..ENTRIES).await.unwrap();
     let requests = fleet.server.take_usage().requests;
     assert!(requests < 1100, "{requests} requests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn releases_of_a_fleet_leave_the_server_responsive_and_end() {
+    let fleet = Fleet::new(NEAR);
+    let clients = fleet.warm_clients(50, 40).await;
+    fleet.server.set_speed(SLOW);
+    clients.iter().for_each(|client| client.cache.clear());
+    let lock = clients[0].lock(Kind::Fair, "jobs");
+    let jobs = try_join_all((0..40).map(|_| lock.call(|_| work(10 * MILLI))));
+    timeout(6 * SECOND, jobs)
+        .await
+        .expect("each job waits for every client")
+        .unwrap();
+    sleep(45 * SECOND).await;
+    assert_eq!(
+        backend(&clients[0]).holders("c:00039").await,
+        Ok(Vec::new())
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -154,6 +154,7 @@ impl Pass {
             session.backend.probe();
         }
         renew_entries(session, mem::take(&mut self.entries));
+        session.resume_windows();
     }
 
     fn send_renewals(mut self, session: &Arc<Session>) {

@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
 use super::{on_answered, release};
 use crate::engine::session::Session;
 use crate::engine::session::link::Location;
@@ -16,7 +19,12 @@ use crate::runtime::is_thread_exiting;
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-type ByName = BTreeMap<Arc<str>, Arc<Ticket>>;
+type ByName = BTreeMap<Arc<str>, SmallVec<[Waiting; 1]>>;
+
+struct Waiting {
+    ticket: Arc<Ticket>,
+    since: Instant,
+}
 
 #[derive(Default)]
 pub(super) struct Deferred {
@@ -33,8 +41,27 @@ impl Deferred {
         output
     }
 
-    fn take(&self, lock: &str) -> Option<Arc<Ticket>> {
-        self.has_any.load(SeqCst).then(|| self.update(|tickets| tickets.remove(lock)))?
+    fn take(&self, lock: &str) -> Option<Waiting> {
+        if !self.has_any.load(SeqCst) {
+            return None;
+        }
+        self.update(|tickets| match tickets.get_mut(lock)? {
+            several if several.len() > 1 => several.pop(),
+            _ => tickets.remove(lock)?.pop(),
+        })
+    }
+
+    /// Returns how many holds now wait under the ticket's name.
+    fn add(&self, ticket: &Arc<Ticket>) -> usize {
+        self.update(|tickets| {
+            let waiting = tickets.entry(ticket.request.lock.clone()).or_default();
+            waiting.retain(|it| !Arc::ptr_eq(&it.ticket, ticket));
+            waiting.push(Waiting {
+                ticket: ticket.clone(),
+                since: ticket.now(),
+            });
+            waiting.len()
+        })
     }
 }
 
@@ -48,42 +75,46 @@ pub fn defer(session: &Arc<Session>, ticket: &Arc<Ticket>) {
     }
     ticket.end();
     let lock = &ticket.request.lock;
-    if let Some(earlier) =
-        session.releases.deferred.update(|it| it.insert(lock.clone(), ticket.clone()))
-        && !Arc::ptr_eq(&earlier, ticket)
-    {
-        release(session, &earlier);
-    }
+    // The holders of a lock are limited in number, so the holds on one key must not pile up.
+    let priority = match session.releases.deferred.add(ticket) {
+        1 => Priority::Release,
+        _ => Priority::Background,
+    };
     // Checked after the insertion, so that a concurrent event either finds the ticket or is seen.
     if ticket.is_contended() {
         return send_now(session, lock);
     }
     let (owner, name) = (session.clone(), lock.clone());
-    session.in_background(
-        lock,
-        Priority::Release,
-        Job::new(1, |admission| send_in_turn(owner, name, admission)),
-    );
+    let job = Job::new(1, |admission| send_in_turn(owner, name, admission));
+    session.in_background(lock, priority, job);
 }
 
-/// Sends the deferred release for `lock`, if there is one.
+/// Sends the deferred releases for `lock`.
 pub fn send_now(session: &Arc<Session>, lock: &str) {
-    if let Some(ticket) = session.releases.deferred.take(lock) {
+    while let Some(Waiting { ticket, .. }) = session.releases.deferred.take(lock) {
         release(session, &ticket);
     }
 }
 
 /// Makes the caller responsible for all deferred releases.
 pub fn take_all(session: &Session) -> Vec<Arc<Ticket>> {
-    session.releases.deferred.update(std::mem::take).into_values().collect()
+    session
+        .releases
+        .deferred
+        .update(std::mem::take)
+        .into_values()
+        .flatten()
+        .map(|it| it.ticket)
+        .collect()
 }
 
 async fn send_in_turn(session: Arc<Session>, lock: Arc<str>, mut result: Result<()>) -> Result<()> {
-    let Some(ticket) = session.releases.deferred.take(&lock) else {
+    let Some(Waiting { ticket, since }) = session.releases.deferred.take(&lock) else {
         return Ok(());
     };
     ticket.on_release_sent();
-    if result.is_ok() {
+    // The hold expires by itself if the server stays busy for that long.
+    if result.is_ok() && ticket.now() - since < ticket.request.lease {
         result = session.backend.call(Operation::Release, &ticket.request).await.map(drop);
     }
     match &result {

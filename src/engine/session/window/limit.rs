@@ -6,6 +6,7 @@
 //! | Event | The limit |
 //! |---|---|
 //! | A prompt reply, while requests wait in the client | Grows, at most to double in a round trip |
+//! | A prompt reply, while only releases wait | The same, up to four times what was in use |
 //! | A prompt reply, while none wait | Falls to twice what was in use |
 //! | A late reply | Falls to a third of what would have been prompt, once per round trip |
 //! | A failure, or a pause without requests | Falls to [`MIN_LIMIT`] |
@@ -62,6 +63,7 @@ pub struct Sent {
 
 struct RoundTrips {
     latest: Duration,
+    latest_at: Instant,
     shortest_in_epoch: Duration,
     shortest_in_previous_epoch: Duration,
     epoch_start: Instant,
@@ -71,6 +73,8 @@ struct RoundTrips {
 #[derive(Clone, Copy)]
 pub enum Demand {
     Backlog,
+    /// Only requests that need [spare room](Limit::has_spare_room).
+    Releases,
     Met,
 }
 
@@ -90,14 +94,22 @@ impl Limit {
         f64::from(self.in_flight + 1) <= self.limit
     }
 
-    /// Returns whether one more request leaves half of the limit unused.
-    pub fn has_spare_room(&self) -> bool {
-        2.0 * f64::from(self.in_flight + 1) <= self.limit
+    /// Returns whether a request that nobody waits for would delay no other. While the server is busy,
+    /// that holds only for one request after a silence, which finds out whether it still is.
+    pub fn has_spare_room(&self, now: Instant) -> bool {
+        // Unlike the recent round trips, the shortest ever does not get used to a standing queue.
+        if let Some(RoundTrips {
+            latest, latest_at, ..
+        }) = self.round_trips
+            && latest > QUEUE_ALLOWANCE + self.shortest_ever[0].min(latest) * 3 / 2
+        {
+            return self.in_flight == 0 && now - latest_at > self.late_after();
+        }
+        f64::from(self.in_flight + 1) <= self.burst().min(self.limit / 2.0)
     }
 
     pub fn has_room_in_burst(&self, now: Instant) -> bool {
-        let burst = MIN_BURST + self.distance().div_duration_f64(FAST_REQUEST);
-        f64::from(self.in_flight) < burst
+        f64::from(self.in_flight) < self.burst()
             && self.cut_at.is_none_or(|at| now - at >= BURST_PAUSE)
             && now - self.active_at <= self.late_after()
     }
@@ -156,9 +168,14 @@ impl Limit {
                 let headroom = (late_after - round_trip).div_duration_f64(late_after - shortest);
                 self.limit.max(in_use) + f64::from(sent.count) * headroom.max(0.5)
             }
+            Demand::Releases => (self.limit + f64::from(sent.count)).min(4.0 * in_use),
             Demand::Met => self.limit.min(2.0 * in_use),
         };
         self.limit = limit.clamp(MIN_LIMIT, MAX_LIMIT);
+    }
+
+    fn burst(&self) -> f64 {
+        MIN_BURST + self.distance().div_duration_f64(FAST_REQUEST)
     }
 
     /// To a new client, a busy server looks distant. But only distance gives the same delay twice.
@@ -179,6 +196,7 @@ impl RoundTrips {
     fn new(first: Duration, now: Instant) -> Self {
         Self {
             latest: first,
+            latest_at: now,
             shortest_in_epoch: first,
             shortest_in_previous_epoch: first,
             epoch_start: now,
@@ -190,7 +208,7 @@ impl RoundTrips {
             self.shortest_in_previous_epoch = self.shortest_in_epoch;
             (self.shortest_in_epoch, self.epoch_start) = (round_trip, now);
         }
-        self.latest = round_trip;
+        (self.latest, self.latest_at) = (round_trip, now);
         self.shortest_in_epoch = self.shortest_in_epoch.min(round_trip);
     }
 
@@ -343,6 +361,21 @@ mod tests {
             limit.on_send(32, now);
             assert!(!limit.has_room_in_burst(now));
         }
+    }
+
+    #[test]
+    fn busy_server_has_no_spare_room() {
+        let (mut limit, mut now) = after_replies([1, 1]);
+        assert!(limit.has_spare_room(now));
+        for _ in 0..100 {
+            let sent = limit.on_send(1, now);
+            now += 100 * MILLI;
+            limit.on_reply(sent, Demand::Backlog, now);
+            assert!(!limit.has_spare_room(now));
+        }
+        assert!(limit.has_spare_room(now + SECOND));
+        limit.on_send(1, now + SECOND);
+        assert!(!limit.has_spare_room(now + SECOND));
     }
 
     #[test]

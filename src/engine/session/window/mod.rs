@@ -45,7 +45,7 @@ pub enum Priority {
     Caller,
     /// Renewals and repeated invalidations, which must not wait behind releases.
     Background,
-    /// Nobody waits for it, so it only uses a window that is at least half empty.
+    /// Nobody waits for it, so it is sent only while the window and the server have room to spare.
     Release,
 }
 
@@ -146,6 +146,12 @@ impl Session {
         self.window(lock).submit(self, priority, job);
     }
 
+    /// Resumes the releases that have paused for a busy server. No reply may come to do that.
+    pub(in crate::engine) fn resume_windows(self: &Arc<Self>) {
+        let shards = self.windows.shards.lock_unpoisoned().clone();
+        shards.iter().for_each(|window| window.fill(self));
+    }
+
     fn window(&self, lock: &Arc<str>) -> Arc<Window> {
         let mut shards = self.windows.shards.lock_unpoisoned();
         if let Some(window) = shards.iter().find(|it| self.backend.is_same_shard(&it.lock, lock)) {
@@ -235,7 +241,7 @@ impl State {
         (1..=RELEASES)
             .map(|step| (self.turn + step) % RELEASES)
             .find(|&it| it <= lowest as usize && !self.backlogs[it].is_empty())
-            .or((releases > 0 && self.limit.has_spare_room()).then_some(RELEASES))
+            .or((releases > 0 && self.limit.has_spare_room(now)).then_some(RELEASES))
     }
 
     /// Returns the waiting jobs that fail with this one.
@@ -252,9 +258,12 @@ impl State {
                 Vec::new()
             };
         }
-        let demand = match self.backlogs.iter().all(Backlog::is_empty) {
-            true => Demand::Met,
-            false => Demand::Backlog,
+        let demand = if !self.backlogs[..RELEASES].iter().all(Backlog::is_empty) {
+            Demand::Backlog
+        } else if self.backlogs[RELEASES].is_empty() {
+            Demand::Met
+        } else {
+            Demand::Releases
         };
         self.limit.on_reply(sent, demand, now);
         self.replied_at = Some(now);
