@@ -340,7 +340,7 @@ fn without_async_renews_the_lease(backend: Backend) {
 
 #[test]
 #[ignore = "needs Redis"]
-fn shutdown_releases_locks_on_signal() {
+fn shutdown_finishes_the_running_job_and_starts_no_other() {
     let server = Server::start();
     for name in ["INT", "TERM"] {
         let mut example = start("shutdown", &["--url", &server.url()]);
@@ -349,7 +349,13 @@ fn shutdown_releases_locks_on_signal() {
         signal(example.id(), name);
         let mut rest = String::new();
         lines.read_to_string(&mut rest).expect("UTF-8 output");
-        assert_eq!(rest, "lock is free after shutdown: true\n");
+        let (_, after_signal) = rest.split_once("stopping\n").expect("the signal is handled");
+        let last_lines = after_signal.trim_start_matches("job finished\n");
+        assert_eq!(last_lines, "lock is free after shutdown: true\n");
+        assert_eq!(
+            rest.matches("job finished").count(),
+            1 + rest.matches("job started").count()
+        );
         assert!(example.wait().expect("wait for the example").success());
     }
 }
