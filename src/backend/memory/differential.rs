@@ -1,7 +1,16 @@
 //! Differential tests: the memory backend and the lock script on a real server must produce the
 //! same replies, events and state for the same operations.
 //!
-//! Reproduce a run with `LOCKWRIGHT_SEED=7 cargo test --lib differential`.
+//! [`sql`] compares it with the SQL backends. To replay a run of either:
+//!
+//! ```sh
+//! LOCKWRIGHT_SEED=7 cargo test -p lockwright --all-features --lib differential -- --ignored
+//! ```
+
+#[cfg(all(feature = "mysql", feature = "postgres"))]
+mod database;
+#[cfg(all(feature = "mysql", feature = "postgres"))]
+mod sql;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -35,10 +44,7 @@ end, pcall = server.pcall }
 #[tokio::test(start_paused = true)]
 #[ignore = "needs Redis"]
 async fn random_operations_have_the_same_outcome() {
-    let seed = std::env::var("LOCKWRIGHT_SEED").map_or(0, |seed| seed.parse().unwrap());
-    println!("LOCKWRIGHT_SEED={seed}");
-    fastrand::seed(seed);
-
+    fastrand::seed(seed());
     let operations = [
         Acquire, Acquire, Acquire, Acquire, TryAcquire, Reenter, Renew, Keep, Release, Revoke,
         Detach, Resize, Assign,
@@ -136,6 +142,12 @@ async fn pause_does_not_change_the_token_of_a_repeated_acquire() {
     };
     assert_eq!(harness.call(Resize, &pause).await, "size 0");
     assert_eq!(harness.call(Acquire, &holder).await, first);
+}
+
+fn seed() -> u64 {
+    let seed = std::env::var("LOCKWRIGHT_SEED").map_or(0, |seed| seed.parse().unwrap());
+    println!("LOCKWRIGHT_SEED={seed}");
+    seed
 }
 
 fn pick<T: Clone>(choices: &[T]) -> T {
