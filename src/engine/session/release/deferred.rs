@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use smallvec::SmallVec;
-use tokio::time::Instant;
 
-use super::{on_answered, release};
+use super::{on_answered, priority_of, release};
 use crate::engine::session::Session;
 use crate::engine::session::link::Location;
 use crate::engine::session::ticket::Ticket;
@@ -19,12 +18,7 @@ use crate::runtime::is_thread_exiting;
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-type ByName = BTreeMap<Arc<str>, SmallVec<[Waiting; 1]>>;
-
-struct Waiting {
-    ticket: Arc<Ticket>,
-    since: Instant,
-}
+type ByName = BTreeMap<Arc<str>, SmallVec<[Arc<Ticket>; 1]>>;
 
 #[derive(Default)]
 pub(super) struct Deferred {
@@ -41,7 +35,7 @@ impl Deferred {
         output
     }
 
-    fn take(&self, lock: &str) -> Option<Waiting> {
+    fn take(&self, lock: &str) -> Option<Arc<Ticket>> {
         if !self.has_any.load(SeqCst) {
             return None;
         }
@@ -55,11 +49,8 @@ impl Deferred {
     fn add(&self, ticket: &Arc<Ticket>) -> usize {
         self.update(|tickets| {
             let waiting = tickets.entry(ticket.request.lock.clone()).or_default();
-            waiting.retain(|it| !Arc::ptr_eq(&it.ticket, ticket));
-            waiting.push(Waiting {
-                ticket: ticket.clone(),
-                since: ticket.now(),
-            });
+            waiting.retain(|it| !Arc::ptr_eq(it, ticket));
+            waiting.push(ticket.clone());
             waiting.len()
         })
     }
@@ -77,7 +68,7 @@ pub fn defer(session: &Arc<Session>, ticket: &Arc<Ticket>) {
     let lock = &ticket.request.lock;
     // The holders of a lock are limited in number, so the holds on one key must not pile up.
     let priority = match session.releases.deferred.add(ticket) {
-        1 => Priority::Release,
+        1 => priority_of(session, ticket),
         _ => Priority::Background,
     };
     // Checked after the insertion, so that a concurrent event either finds the ticket or is seen.
@@ -91,7 +82,7 @@ pub fn defer(session: &Arc<Session>, ticket: &Arc<Ticket>) {
 
 /// Sends the deferred releases for `lock`.
 pub fn send_now(session: &Arc<Session>, lock: &str) {
-    while let Some(Waiting { ticket, .. }) = session.releases.deferred.take(lock) {
+    while let Some(ticket) = session.releases.deferred.take(lock) {
         release(session, &ticket);
     }
 }
@@ -104,17 +95,15 @@ pub fn take_all(session: &Session) -> Vec<Arc<Ticket>> {
         .update(std::mem::take)
         .into_values()
         .flatten()
-        .map(|it| it.ticket)
         .collect()
 }
 
 async fn send_in_turn(session: Arc<Session>, lock: Arc<str>, mut result: Result<()>) -> Result<()> {
-    let Some(Waiting { ticket, since }) = session.releases.deferred.take(&lock) else {
+    let Some(ticket) = session.releases.deferred.take(&lock) else {
         return Ok(());
     };
     ticket.on_release_sent();
-    // The hold expires by itself if the server stays busy for that long.
-    if result.is_ok() && ticket.now() - since < ticket.request.lease {
+    if result.is_ok() {
         result = session.backend.call(Operation::Release, &ticket.request).await.map(drop);
     }
     match &result {

@@ -14,11 +14,10 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::{on_answered, release_in_window};
+use super::{on_answered, priority_of, release_in_window};
 use crate::engine::session::Session;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::ticket::Ticket;
-use crate::engine::session::window::Priority;
 use crate::protocol::{BackendError, MAX_LEASE, Operation, Reply, Result};
 
 /// The longest pause of a release that others may be waiting for, if no probe succeeds.
@@ -123,7 +122,7 @@ impl Retry {
         let can_wait = (ticket.is_volume() && !ticket.was_used())
             || (ticket.volume().is_some() && ticket.wanted_for().is_none());
         let reply = if can_wait && !is_probe {
-            release_in_window(&session, ticket, Priority::Release).await
+            release_in_window(&session, ticket, priority_of(&session, ticket)).await
         } else {
             // Probes overlap during an outage, and would keep the session alive.
             let backend = session.backend.clone();

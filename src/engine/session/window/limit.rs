@@ -33,6 +33,9 @@ const QUEUE_ALLOWANCE: Duration = Duration::from_millis(50);
 /// A round trip is recent for one or two epochs. On a slow server, an epoch is four round trips.
 const MIN_EPOCH: Duration = Duration::from_secs(1);
 
+/// The epoch of the baseline for spare room. It is long, so as not to get used to a standing queue.
+const BASELINE_EPOCH: Duration = Duration::from_secs(30);
+
 /// A burst is this many requests, plus what a fast server executes within a round trip.
 const MIN_BURST: f64 = 32.0;
 const FAST_REQUEST: Duration = Duration::from_micros(25);
@@ -64,8 +67,15 @@ pub struct Sent {
 struct RoundTrips {
     latest: Duration,
     latest_at: Instant,
-    shortest_in_epoch: Duration,
-    shortest_in_previous_epoch: Duration,
+    recent: Shortest,
+    baseline: Shortest,
+}
+
+/// The shortest round trip of two epochs.
+#[derive(Clone, Copy)]
+struct Shortest {
+    in_epoch: Duration,
+    in_previous_epoch: Duration,
     epoch_start: Instant,
 }
 
@@ -97,11 +107,13 @@ impl Limit {
     /// Returns whether a request that nobody waits for would delay no other. While the server is busy,
     /// that holds only for one request after a silence, which finds out whether it still is.
     pub fn has_spare_room(&self, now: Instant) -> bool {
-        // Unlike the recent round trips, the shortest ever does not get used to a standing queue.
         if let Some(RoundTrips {
-            latest, latest_at, ..
+            latest,
+            latest_at,
+            baseline,
+            ..
         }) = self.round_trips
-            && latest > QUEUE_ALLOWANCE + self.shortest_ever[0].min(latest) * 3 / 2
+            && latest > with_allowance(baseline.get())
         {
             return self.in_flight == 0 && now - latest_at > self.late_after();
         }
@@ -153,7 +165,7 @@ impl Limit {
         }
         let round_trips = self.round_trips.get_or_insert(RoundTrips::new(round_trip, now));
         round_trips.record(round_trip, now);
-        let shortest = round_trips.shortest_recent();
+        let shortest = round_trips.recent.get();
         if self.cut_at.is_some_and(|at| sent.at < at) {
             return;
         }
@@ -187,33 +199,47 @@ impl Limit {
     }
 
     fn late_after(&self) -> Duration {
-        let shortest = self.round_trips.as_ref().map(RoundTrips::shortest_recent);
-        QUEUE_ALLOWANCE + shortest.unwrap_or_default() * 3 / 2
+        with_allowance(self.round_trips.as_ref().map_or(Duration::ZERO, |it| it.recent.get()))
     }
+}
+
+fn with_allowance(shortest: Duration) -> Duration {
+    QUEUE_ALLOWANCE + shortest * 3 / 2
 }
 
 impl RoundTrips {
     fn new(first: Duration, now: Instant) -> Self {
+        let shortest = Shortest {
+            in_epoch: first,
+            in_previous_epoch: first,
+            epoch_start: now,
+        };
         Self {
             latest: first,
             latest_at: now,
-            shortest_in_epoch: first,
-            shortest_in_previous_epoch: first,
-            epoch_start: now,
+            recent: shortest,
+            baseline: shortest,
         }
     }
 
     fn record(&mut self, round_trip: Duration, now: Instant) {
-        if now - self.epoch_start >= MIN_EPOCH.max(4 * self.shortest_recent()) {
-            self.shortest_in_previous_epoch = self.shortest_in_epoch;
-            (self.shortest_in_epoch, self.epoch_start) = (round_trip, now);
-        }
         (self.latest, self.latest_at) = (round_trip, now);
-        self.shortest_in_epoch = self.shortest_in_epoch.min(round_trip);
+        self.recent.record(round_trip, MIN_EPOCH.max(4 * self.recent.get()), now);
+        self.baseline.record(round_trip, BASELINE_EPOCH, now);
+    }
+}
+
+impl Shortest {
+    fn record(&mut self, round_trip: Duration, epoch: Duration, now: Instant) {
+        if now - self.epoch_start >= epoch {
+            self.in_previous_epoch = self.in_epoch;
+            (self.in_epoch, self.epoch_start) = (round_trip, now);
+        }
+        self.in_epoch = self.in_epoch.min(round_trip);
     }
 
-    fn shortest_recent(&self) -> Duration {
-        self.shortest_in_epoch.min(self.shortest_in_previous_epoch)
+    fn get(&self) -> Duration {
+        self.in_epoch.min(self.in_previous_epoch)
     }
 }
 
@@ -376,6 +402,17 @@ mod tests {
         assert!(limit.has_spare_room(now + SECOND));
         limit.on_send(1, now + SECOND);
         assert!(!limit.has_spare_room(now + SECOND));
+    }
+
+    #[test]
+    fn server_that_becomes_distant_has_spare_room_again() {
+        let (mut limit, mut now) = after_replies([1, 1]);
+        for _ in 0..3 {
+            let sent = limit.on_send(1, now + BASELINE_EPOCH);
+            now = sent.at + 100 * MILLI;
+            limit.on_reply(sent, Demand::Releases, now);
+        }
+        assert!(limit.has_spare_room(now));
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub enum Priority {
     /// A caller that holds a lock, or runs within a load.
     Holder,
     Caller,
-    /// Renewals and repeated invalidations, which must not wait behind releases.
+    /// Work without a caller that must not wait for a quiet server, such as renewals.
     Background,
     /// Nobody waits for it, so it is sent only while the window and the server have room to spare.
     Release,
