@@ -56,7 +56,11 @@ impl<T> Miss<'_, T> {
     fn cached_value(&self, leader: &FlightLeader<T>) -> Option<Arc<T>> {
         let value = leader.close_if(|| self.core.valid_value(self.options, self.key));
         if value.is_none() {
-            self.core.remove_invalid(self.key);
+            // A crowded backend has no room for an old hold beside each new one.
+            match self.entry.session().backend.is_crowded() {
+                true => self.core.remove_if(self.options, self.key, Standing::Invalid),
+                false => self.core.remove_invalid(self.key),
+            }
         }
         value
     }
@@ -83,7 +87,7 @@ impl<T> Miss<'_, T> {
             self.core.insert(leader, &loaded, Some(protection));
             return Access::Revalidated(value);
         }
-        self.core.remove_if(self.key, Standing::Lapsed);
+        self.core.remove_if(self.options, self.key, Standing::Lapsed);
         Access::Locked(protection)
     }
 }

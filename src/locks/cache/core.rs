@@ -301,13 +301,15 @@ impl<T> Core<T> {
 
     /// An entry that is merely too old for one handle stays for the others, until a load replaces it.
     pub fn remove_invalid(&self, key: &str) {
-        self.remove_if(key, Standing::Invalid);
+        self.remove_if(&Options::default(), key, Standing::Invalid);
     }
 
-    pub fn remove_if(&self, key: &str, standing: Standing) {
-        let matches = |entry: &Entry<T>| Options::default().status(entry) == standing;
-        if let Some(entry) = self.store.remove_if(key, matches) {
-            self.count_removal(&entry, Removal::Lost);
+    pub fn remove_if(&self, options: &Options, key: &str, standing: Standing) {
+        if let Some(entry) = self.store.remove_if(key, |it| options.status(it) == standing) {
+            match options.time_left(&entry).is_zero() {
+                true => self.count_removal(&entry, Removal::MaxAge),
+                false => self.count_removal(&entry, Removal::Lost),
+            }
         }
     }
 

@@ -78,6 +78,8 @@ impl<T> Cache<T> {
 
     /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
     /// that was made without the write lock.
+    ///
+    /// Clones that allow a greater age keep serving the old value until a load has replaced it.
     #[must_use]
     #[doc(alias = "time_to_live", alias = "ttl")]
     pub fn max_age(mut self, age: Duration) -> Self {
