@@ -13,9 +13,10 @@ mod support;
 
 #[tokio::main]
 async fn main() -> Result<()> {
+    // Without buckets, the exporter gives no `_bucket` series, which the alerts and the dashboard need.
     let buckets = [0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0];
     let builder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &buckets)?;
+        .set_buckets_for_metric(Matcher::Prefix("lockwright_".into()), &buckets)?;
     let prometheus = builder.install_recorder()?; // install it before connecting
 
     let client = Client::connect(support::url()).await?;

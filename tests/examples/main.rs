@@ -302,6 +302,7 @@ fn metrics_prints_prometheus_format(backend: Backend) {
         "metrics",
         &[
             "# TYPE lockwright_wait_seconds histogram",
+            "lockwright_wait_seconds_bucket{",
             "{outcome=\"taken\"} 20",
         ],
     );
