@@ -27,13 +27,13 @@ use tokio::time::Instant;
 const MIN_LIMIT: f64 = 2.0;
 const MAX_LIMIT: f64 = 4096.0;
 
-/// A reply is late after this, plus one and a half times the shortest recent round trip.
+/// A reply is late if it exceeds the shortest recent round trip by this, plus half the distance.
 const QUEUE_ALLOWANCE: Duration = Duration::from_millis(50);
 
 /// A round trip is recent for one or two epochs. On a slow server, an epoch is four round trips.
 const MIN_EPOCH: Duration = Duration::from_secs(1);
 
-/// The epoch of the baseline for spare room. It is long, so as not to get used to a standing queue.
+/// The *baseline* is the shortest round trip of these longer epochs, and so outlasts a standing queue.
 const BASELINE_EPOCH: Duration = Duration::from_secs(30);
 
 /// A burst is this many requests, plus what a fast server executes within a round trip.
@@ -107,15 +107,10 @@ impl Limit {
     /// Returns whether a request that nobody waits for would delay no other. While the server is busy,
     /// that holds only for one request after a silence, which finds out whether it still is.
     pub fn has_spare_room(&self, now: Instant) -> bool {
-        if let Some(RoundTrips {
-            latest,
-            latest_at,
-            baseline,
-            ..
-        }) = self.round_trips
-            && latest > with_allowance(baseline.get())
+        if let Some(trips) = &self.round_trips
+            && trips.latest > trips.baseline.get() + allowance(trips.baseline.get())
         {
-            return self.in_flight == 0 && now - latest_at > self.late_after();
+            return self.in_flight == 0 && now - trips.latest_at > self.late_after();
         }
         f64::from(self.in_flight + 1) <= self.burst().min(self.limit / 2.0)
     }
@@ -199,12 +194,21 @@ impl Limit {
     }
 
     fn late_after(&self) -> Duration {
-        with_allowance(self.round_trips.as_ref().map_or(Duration::ZERO, |it| it.recent.get()))
+        let Some(RoundTrips {
+            recent, baseline, ..
+        }) = &self.round_trips
+        else {
+            return QUEUE_ALLOWANCE;
+        };
+        // The allowance must not grow with a standing queue, or each queue would allow a longer one. But
+        // a limit becomes large only if the delay is steady, which shows a new distance.
+        let distance = recent.get().min(FAST_REQUEST.mul_f64(2.0 * self.limit));
+        recent.get() + allowance(distance.max(baseline.get()))
     }
 }
 
-fn with_allowance(shortest: Duration) -> Duration {
-    QUEUE_ALLOWANCE + shortest * 3 / 2
+fn allowance(distance: Duration) -> Duration {
+    QUEUE_ALLOWANCE + distance / 2
 }
 
 impl RoundTrips {
@@ -348,6 +352,18 @@ mod tests {
             fleet.run(100 * MILLI);
         }
         assert_busy_with_a_short_queue(fleet.run(60 * SECOND));
+    }
+
+    /// As on a SQL server whose transactions wait for each other's locks.
+    #[test]
+    fn uneven_delay_is_not_taken_for_distance() {
+        let (mut limit, mut now) = after_replies([1, 1]);
+        for millis in [400, 600].repeat(20) {
+            let sent = limit.on_send(limit.limit as u32, now);
+            now += millis * MILLI;
+            limit.on_reply(sent, Demand::Backlog, now);
+            assert!(limit.limit <= 2.0 * MIN_LIMIT && !limit.has_room_in_burst(now));
+        }
     }
 
     #[test]
