@@ -51,6 +51,8 @@ pub struct Limit {
     /// The two shortest round trips of requests that had none of ours ahead.
     shortest_ever: [Duration; 2],
     cut_at: Option<Instant>,
+    /// Requests have been waiting ever since a late reply, so a burst would only repeat the overload.
+    is_behind: bool,
     /// The latest reply, or request with no other in flight.
     active_at: Instant,
 }
@@ -96,6 +98,7 @@ impl Limit {
             round_trips: None,
             shortest_ever: [Duration::MAX; 2],
             cut_at: None,
+            is_behind: false,
             active_at: now,
         }
     }
@@ -117,6 +120,7 @@ impl Limit {
 
     pub fn has_room_in_burst(&self, now: Instant) -> bool {
         f64::from(self.in_flight) < self.burst()
+            && !self.is_behind
             && self.cut_at.is_none_or(|at| now - at >= BURST_PAUSE)
             && now - self.active_at <= self.late_after()
     }
@@ -128,7 +132,7 @@ impl Limit {
     pub fn on_send(&mut self, count: u32, now: Instant) -> Sent {
         if self.in_flight == 0 {
             if now - self.active_at > self.late_after() {
-                self.limit = MIN_LIMIT;
+                (self.limit, self.is_behind) = (MIN_LIMIT, false);
             }
             self.active_at = now;
         }
@@ -165,9 +169,10 @@ impl Limit {
             return;
         }
         let (late_after, in_use) = (self.late_after(), f64::from(sent.in_flight));
+        self.is_behind &= matches!(demand, Demand::Backlog);
         let limit = match demand {
             _ if round_trip > late_after => {
-                self.cut_at = Some(now);
+                (self.cut_at, self.is_behind) = (Some(now), true);
                 in_use * late_after.div_duration_f64(round_trip) / 3.0
             }
             Demand::Backlog => {
@@ -429,6 +434,18 @@ mod tests {
             limit.on_reply(sent, Demand::Releases, now);
         }
         assert!(limit.has_spare_room(now));
+    }
+
+    #[test]
+    fn no_burst_follows_a_late_reply_until_the_backlog_is_gone() {
+        let (mut limit, mut now) = after_replies([1, 900]);
+        for demand in [[Demand::Backlog; 20].as_slice(), &[Demand::Met]].concat() {
+            assert!(!limit.has_room_in_burst(now));
+            let sent = limit.on_send(2, now);
+            now += 900 * MILLI;
+            limit.on_reply(sent, demand, now);
+        }
+        assert!(limit.has_room_in_burst(now));
     }
 
     #[test]
