@@ -21,6 +21,7 @@ mod features;
 mod primitives;
 mod r76073e4;
 mod signatures;
+mod spawned;
 #[path = "../support/mod.rs"]
 mod support;
 
