@@ -24,7 +24,7 @@ Usage: cargo bench --bench fleet -- [OPTIONS]
 
 Calls a second, in the whole fleet:
   --lookups N         [1000]
-  --surge N           Lookups during `refill` [20000]
+  --surge N           Lookups during `refill` [10000]
   --writes N          [2]
   --jobs N            [10]
   --nested N          [50]
@@ -58,7 +58,7 @@ impl Options {
                 jobs: 10,
                 nested: 50,
             },
-            surge: 20_000,
+            surge: 10_000,
         };
         let mut args = args.iter();
         while let Some(flag) = args.next() {
