@@ -192,7 +192,13 @@ impl<'a, T> Miss<'a, T> {
             },
             FollowResult::TookOver(leader) => {
                 tracing::trace!(lock = &*self.entry.name, "a follower starts a second load");
-                self.lead(leader, patience).await?
+                // The first load can finish while this one still waits behind a writer.
+                let outcome = tokio::select! {
+                    biased;
+                    turn = self.lead(leader, patience) => return turn,
+                    outcome = flight.outcome() => outcome,
+                };
+                self.accept(outcome, own_error).map_or(Turn::StartOver, Turn::End)
             }
             FollowResult::GaveUp(GiveUp::ReadThrough) => load_alone(None),
             FollowResult::GaveUp(GiveUp::TimeOut) => return Err(self.timed_out()),

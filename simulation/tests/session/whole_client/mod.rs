@@ -32,13 +32,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use simulation::seeds;
+use tokio::time::{sleep, timeout};
 
 use self::coverage::Coverage;
 use self::observer::Violation;
 use self::program::Program;
 use self::run::run;
 use self::shrink::shrink;
-use crate::{one_in, pick};
+use crate::fleet::{Fleet, NEAR, work};
+use crate::protocol::Kind;
+use crate::{MILLI, SECOND, one_in, pick};
 
 /// How many failures of one property are shrunk and printed.
 const EXAMPLES: usize = 3;
@@ -106,6 +109,21 @@ fn writer_waits_for_one_load_of_a_distant_cache() {
             panic!("LOCKWRIGHT_SEED={seed} violates {property:?} {detail}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_load_behind_a_writer_takes_the_value_of_the_first() {
+    let fleet = Fleet::new(NEAR);
+    let client = fleet.client();
+    let job = || client.lock(Kind::Fair, "jobs").call(|_| client.get(0));
+    let write = async {
+        sleep(3 * SECOND).await;
+        fleet.client().write_all(vec![0], 20 * SECOND).await
+    };
+    let slow_load = client.get_with(0, work(5300 * MILLI));
+    let (_, _, first_job, _) =
+        tokio::join!(biased; slow_load, write, timeout(6 * SECOND, job()), job());
+    assert_eq!(first_job, Ok(Ok(())));
 }
 
 #[test]
