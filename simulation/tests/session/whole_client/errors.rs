@@ -12,7 +12,7 @@ use crate::error::LockError;
 /// The bounds of the manual's table of implicit waits.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_CYCLE_TIME: Duration = Duration::from_secs(5);
-const MIN_LOAD_LIMIT: Duration = Duration::from_secs(5);
+pub const MIN_LOAD_LIMIT: Duration = Duration::from_secs(5);
 
 /// The message of a load that was asked for [`INVALID`].
 pub const INVALID_KEY: &str = "invalid key";

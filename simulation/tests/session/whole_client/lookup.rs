@@ -10,7 +10,7 @@ use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::caller::{Caller, OnDrop};
-use super::errors::{Call, INVALID_KEY};
+use super::errors::{Call, INVALID_KEY, MIN_LOAD_LIMIT};
 use super::observer::{Activity, Property};
 use super::program::{ABSENT, Fault, Form, INVALID, KEYS, Lookup, Mode, Step, Target};
 use crate::error::LockError;
@@ -19,6 +19,9 @@ use crate::protocol::Kind;
 
 /// How long a lookup may wait behind one that is no longer polled, and for its own requests.
 const PROMPT: Duration = Duration::from_secs(1);
+
+/// After a load was cancelled for a writer, the lookups of its key start over this much later.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 /// One lookup, from its first poll until its load starts or it returns.
 #[derive(Clone)]
@@ -180,10 +183,19 @@ impl Wait {
             observer.row(name).loads.started += 1;
             rows.push((key_of(name).to_owned(), observer.row(name).value));
         }
-        let _activity =
-            OnDrop(|| names.iter().for_each(|name| world.observer().row(name).loads.ended += 1));
-        self.caller.in_load_since.get_or_insert_with(Instant::now);
+        let since = *self.caller.in_load_since.get_or_insert_with(Instant::now);
+        let has_finished = AtomicBool::new(false);
+        let _activity = OnDrop(|| {
+            let is_cancelled = !has_finished.load(Relaxed) && since.elapsed() >= MIN_LOAD_LIMIT;
+            let mut observer = world.observer();
+            for name in &names {
+                let row = observer.row(name);
+                row.loads.ended += 1;
+                row.cancelled_at = is_cancelled.then(Instant::now).or(row.cancelled_at);
+            }
+        });
         self.caller.run(body).await;
+        has_finished.store(true, Relaxed);
         if names.contains(&INVALID) {
             return Err(LockError::Refused(INVALID_KEY.to_owned()));
         }
@@ -214,7 +226,10 @@ impl Wait {
             _ if is_backend_healthy && locks.was_idle_since(self.locks) => PROMPT,
             _ => return,
         };
-        let waited = self.started.elapsed();
+        let restarts = keys
+            .iter()
+            .filter_map(|it| Some(world.observer().row(it).cancelled_at? + HEAD_START));
+        let waited = restarts.fold(self.started, Instant::max).elapsed();
         let detail = || format!("{:?} waited {waited:?}", self.lookup);
         self.caller.check(Property::LookupIsPrompt, waited <= limit, detail);
     }

@@ -69,6 +69,8 @@ pub struct Row {
     /// The explicit acquires, holds and loads, behind which a lookup may have to wait.
     pub locks: Activity,
     pub loads: Activity,
+    /// When a slow load was last cancelled.
+    pub cancelled_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
