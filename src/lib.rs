@@ -125,6 +125,9 @@ mod manual {
     struct Errors;
     #[doc = include_str!("../docs/job-runners.md")]
     struct JobRunners;
+    #[cfg(feature = "prometheus")]
+    #[doc = include_str!("../docs/monitoring.md")]
+    struct Monitoring;
     #[doc = include_str!("../docs/operations.md")]
     struct Operations;
     #[doc = include_str!("../docs/recipes.md")]
