@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use lockwright::{Client, Owner};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -105,5 +106,16 @@ async fn relaxed_waiters_keep_their_positions() -> Result {
     };
     let ((), inherited) = tokio::join!(biased; cancelled_wait, lock.try_lock_for(8 * SECOND));
     assert!(inherited?.is_some());
+
+    // Or the request of that wait, before its reply.
+    holder.lock("in-flight").await?.keep_for(SECOND).await?;
+    let lock = client.lock("in-flight");
+    let (mut long, mut short) = (
+        Box::pin(lock.lock()),
+        Box::pin(lock.try_lock_for(8 * SECOND)),
+    );
+    assert!((&mut long).now_or_never().is_none() && (&mut short).now_or_never().is_none());
+    drop(long);
+    assert!(short.await?.is_some());
     Ok(())
 }

@@ -84,7 +84,12 @@ impl OwnedTicket {
     pub(super) fn can_resume_waiting(&self, deadline: Instant) -> bool {
         self.ticket.is_waiting()
             && !self.time_to_recheck().is_zero()
-            && (!self.ticket.is_relaxed() || outlasts_relaxed_recheck(deadline))
+            && self.rechecks_before(deadline)
+    }
+
+    /// Returns `false` if the latest request has announced an interval that is too long for `deadline`.
+    pub(super) fn rechecks_before(&self, deadline: Instant) -> bool {
+        !self.ticket.is_relaxed() || outlasts_relaxed_recheck(deadline)
     }
 
     fn time_to_recheck(&self) -> Duration {

@@ -62,7 +62,9 @@ impl OwnedTicket {
             .in_flight()
             .as_ref()
             .and_then(|request| (request.runtime == runtime).then_some(request.sent_at));
-        if trusted_since.is_none_or(|sent_at| self.ticket.is_unconfirmed_since(sent_at)) {
+        if trusted_since.is_none_or(|sent_at| self.ticket.is_unconfirmed_since(sent_at))
+            || !self.rechecks_before(deadline)
+        {
             *self.in_flight() = None;
             let sent_at = self.ticket.now();
             let adjusted = self.prepare_request(deadline);
