@@ -213,9 +213,12 @@ impl History<'_> {
             request.ticket = format!("{}:{number}", CLIENTS[0]).into();
         }
         (request.permits, request.owner) = (pick(&[0, 1, 2, request.limit, 5]), None);
-        // A pause differs on a name that is held as another kind of lock, which is listed with one permit.
+        // A pause differs on a name that is held under another limit.
         let locks = self.paused.block_on(self.memory.backend.inspect(&self.lock))?;
-        if locks.iter().any(|lock| lock.permits == 1 && !lock.holders.is_empty()) {
+        if locks
+            .iter()
+            .any(|lock| lock.permits != request.limit && !lock.holders.is_empty())
+        {
             request.permits = request.permits.max(1);
         }
         self.call(Resize, &request)?;
