@@ -9,6 +9,7 @@ use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
 use crate::support::cluster::Cluster;
 use crate::support::proxy::Proxy;
+use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
 
@@ -278,5 +279,17 @@ async fn does_not_retry_a_refused_connection() -> Result {
         let args = format!("doctor --url {url}?unavailable_after=1h");
         fixture.run(&args).await?.assert_error(125, "refused");
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn plain_url_with_a_replica_gets_no_sentinel_row() -> Result {
+    let (fixture, primary) = (Fixture::new().await?, start_primary());
+    let _replica = start_replica(&primary);
+    wait_for_replicas(&primary, 1).await;
+    let outcome = fixture.run(&format!("doctor --url {}", primary.url())).await?;
+    outcome.assert_code(0).assert_stdout("A primary behind a name or proxy");
+    assert!(!outcome.stdout.contains("Sentinel"), "{outcome:?}");
     Ok(())
 }

@@ -71,6 +71,16 @@ pub enum Discovery {
     Cluster { seeds: Vec<Address> },
 }
 
+impl Discovery {
+    pub fn topology(&self) -> Topology {
+        match self {
+            Self::Direct => Topology::Standalone,
+            Self::Sentinel(_) => Topology::Sentinel,
+            Self::Cluster { .. } => Topology::Cluster,
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct SentinelConfig {
     pub sentinels: Vec<ServerConfig>,

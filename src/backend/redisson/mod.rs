@@ -27,7 +27,7 @@ use self::keys::{CLIENT_CHANNEL_PREFIX, Keys, WaiterChannels, absent_key, fits_o
 use self::subscriptions::Subscriptions;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
-use super::redis::config::{Discovery, ServerConfig};
+use super::redis::config::ServerConfig;
 use super::redis::connection::{ConnectionEvent, Listener};
 use super::redis::error::explain_foreign_data;
 use super::redis::ping::reachable_name;
@@ -67,11 +67,7 @@ pub fn open(
 }
 
 fn start(config: ServerConfig, options: &BackendOptions) -> BackendHandle {
-    let topology = match config.discovery {
-        Discovery::Direct => Topology::Standalone,
-        Discovery::Sentinel(_) => Topology::Sentinel,
-        Discovery::Cluster { .. } => Topology::Cluster,
-    };
+    let topology = config.discovery.topology();
     let (sender, events) = unbounded_channel();
     let subscriptions = Arc::new(Subscriptions::new(topology, sender.clone()));
     let listener = event_listener(subscriptions.clone(), sender);
