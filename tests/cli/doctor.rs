@@ -9,7 +9,7 @@ use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
 use crate::support::cluster::Cluster;
 use crate::support::proxy::Proxy;
-use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
+use crate::support::sentinel::{Sentinel, start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
 
@@ -291,5 +291,33 @@ async fn plain_url_with_a_replica_gets_no_sentinel_row() -> Result {
     let outcome = fixture.run(&format!("doctor --url {}", primary.url())).await?;
     outcome.assert_code(0).assert_stdout("A primary behind a name or proxy");
     assert!(!outcome.stdout.contains("Sentinel"), "{outcome:?}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn warns_of_a_refusing_or_single_sentinel() -> Result {
+    let fixture = Fixture::new().await?;
+    let primary = format!("127.0.0.1 {}", fixture.server.port());
+    let no_subscribe = "user default on nopass ~* &* +@all -subscribe";
+    let sentinels =
+        ["", "", no_subscribe, "requirepass rose"].map(|it| Sentinel::start(&primary, it));
+    let hosts = sentinels.each_ref().map(|it| format!("127.0.0.1:{}", it.port()));
+    for scheme in ["redis-sentinel", "redisson-sentinel"] {
+        for (listed, expected) in [
+            (1, &["only one Sentinel"][..]),
+            (2, &[]),
+            (4, &[&hosts[2], &hosts[3]]),
+        ] {
+            let url = format!("{scheme}://{}/main", hosts[..listed].join(","));
+            let outcome = fixture.run(&format!("doctor --url {url}")).await?;
+            let lines = outcome.assert_code(0).stdout.lines();
+            let warnings: Vec<_> = lines.filter(|it| it.starts_with("WARN  failover")).collect();
+            assert_eq!(warnings.len(), expected.len(), "{outcome:?}");
+            for (warning, text) in warnings.iter().zip(expected) {
+                assert!(warning.contains(text), "{warning}");
+            }
+        }
+    }
     Ok(())
 }

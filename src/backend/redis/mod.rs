@@ -46,7 +46,7 @@ mod raw_connection;
 mod reauthenticate;
 pub mod router;
 pub mod scripts;
-mod sentinel;
+pub mod sentinel;
 pub mod sharded;
 #[cfg(test)]
 mod tests;
@@ -363,7 +363,8 @@ impl Backend for RedisBackend {
     async fn diagnose(&self) -> Result<Vec<Check>> {
         let check = super::redisson::check_for_locks(&self.router, self.keys.namespace()).await;
         let exposure = exposure::check(&self.config, &self.router.server_info().await);
-        Ok(exposure.into_iter().chain([check]).collect())
+        let sentinels = sentinel::diagnose(&self.config.discovery).await;
+        Ok(exposure.into_iter().chain(sentinels).chain([check]).collect())
     }
 
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {

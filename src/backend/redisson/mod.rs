@@ -33,10 +33,10 @@ use super::redis::error::explain_foreign_data;
 use super::redis::ping::reachable_name;
 use super::redis::router::Router;
 use super::redis::scripts::{self, Route, ScriptCall};
-use super::redis::sharded;
+use super::redis::{sentinel, sharded};
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Cause, Closer, Event, Feature, Kind,
+    Backend, BackendError, BackendHandle, Capabilities, Cause, Check, Closer, Event, Feature, Kind,
     LockInfo, Operation, Reply, Request, Result, Selection, ServerInfo, TOKENS_PER_GRANT,
     TicketAlphabet, codec,
 };
@@ -330,6 +330,10 @@ impl Backend for RedissonBackend {
         };
         let servers = self.router.server_info().await;
         Ok(servers.into_iter().map(explain).collect())
+    }
+
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        Ok(sentinel::diagnose(&self.config.discovery).await)
     }
 }
 

@@ -4,6 +4,7 @@
 //! primary keeps accepting writes. So the client follows every Sentinel, and [`reports`] decides
 //! whom to believe. Besides listening for announcements, it asks each one every [`POLL_INTERVAL`].
 
+mod diagnose;
 mod reader;
 mod reports;
 
@@ -15,6 +16,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub use self::diagnose::diagnose;
 use self::reader::ViewReader;
 use self::reports::{Reports, View};
 use super::config::{Address, SentinelConfig, ServerConfig};

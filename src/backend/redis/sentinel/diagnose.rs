@@ -1,0 +1,43 @@
+//! Tells `lockwright doctor` which Sentinels the client cannot follow.
+//!
+//! One Sentinel is enough to connect, so a fault in the others would first show during a failover.
+
+use futures_util::future::join_all;
+
+use super::reader::ViewReader;
+use super::{FAILOVER_CHANNELS, add_context, within};
+use crate::backend::redis::config::{Discovery, ServerConfig};
+use crate::backend::redis::driver::CONNECT_TIMEOUT;
+use crate::backend::redis::raw_connection::RawConnection;
+use crate::protocol::Check;
+
+/// Returns nothing if the client does not use Sentinel.
+pub async fn diagnose(discovery: &Discovery) -> Vec<Check> {
+    let Discovery::Sentinel(config) = discovery else {
+        return Vec::new();
+    };
+    let mut checks = join_all(config.sentinels.iter().map(|it| check(it, &config.group))).await;
+    if config.sentinels.len() == 1 {
+        checks.push(Check::Warning(
+            "failover: the URL lists only one Sentinel, so the client can miss a failover while \
+             that is down or cut off (list every Sentinel)"
+                .to_owned(),
+        ));
+    }
+    checks
+}
+
+async fn check(sentinel: &ServerConfig, group: &str) -> Check {
+    let read = async {
+        let (connection, _announcements) =
+            RawConnection::connect(sentinel, FAILOVER_CHANNELS).await?;
+        ViewReader::new(group).read(&connection).await
+    };
+    match within(2 * CONNECT_TIMEOUT, read).await {
+        Ok(_) => Check::Passed(format!("failover: Sentinel {} replies", sentinel.address)),
+        Err(error) => Check::Warning(format!(
+            "failover: can be missed, because the client cannot follow every Sentinel: {}",
+            add_context(error, sentinel)
+        )),
+    }
+}
