@@ -17,6 +17,15 @@ fn setting(name: &str) -> Result<&'static str> {
     value.with_context(|| format!("the unit does not set {name}"))
 }
 
+/// systemd expands specifiers in a unit's settings, and logs a setting that has an invalid one.
+#[test]
+fn unit_reads_the_url_from_a_required_file() -> Result {
+    assert!(setting("EnvironmentFile")?.starts_with('/'));
+    let mut settings = UNIT.lines().filter(|line| !line.starts_with('#'));
+    assert_eq!(settings.find(|line| line.contains("://")), None);
+    Ok(())
+}
+
 /// Starts the unit's command line, with `script` as the runner.
 async fn start_unit(fixture: &Fixture, script: &str) -> Result<Running> {
     // In this mode, a stop sends SIGTERM to the main process alone. See systemd.kill(5).
