@@ -164,6 +164,8 @@ async fn names_the_client_of_each_owner_and_leaves_caches_out_of_waits() -> Resu
     let _basket = acquire(2, 1002, "basket").await??;
     let cache = hosts[1].cache::<u32>("prices", 10);
     cache.get("boots", async { Ok::<_, LockError>(80) }).await?;
+    let motd = hosts[0].rw_lock("motd").cached();
+    motd.get(async { Ok::<_, LockError>(0) }).await?;
     for (host, request) in [(1, 1002), (2, 1003)] {
         acquire(host, request, "account");
         wait_for_waiters(&hosts[0], "account", host).await;
@@ -176,6 +178,9 @@ async fn names_the_client_of_each_owner_and_leaves_caches_out_of_waits() -> Resu
     browser.wait_for("#queue li:last-child", "host-3").await?;
     browser.wait_for("#list", " waits for account").await?;
     browser.wait_for("#list", "1 cached key · host-2").await?;
+    browser.wait_for("body", "2 locks held, 2 waiters").await?;
+    browser.wait_for("#list", "motd").await?;
+    assert!(!browser.has_text("#list", "motd:*").await?);
     assert!(!browser.has_text("#list", "host-2 waits").await?);
     browser.click("#holds button").await?;
     browser

@@ -94,6 +94,8 @@ async fn groups_cache_entries_but_lists_each_in_json() -> Result {
         cache.get(&key.to_string(), load).await?;
         readers.push(fixture.client.rw_lock(format!("old:{key}")).read().await?);
     }
+    let single = fixture.client.rw_lock("eu:prices").cached();
+    single.get(async { Ok::<_, LockError>(0) }).await?;
     let _guard = fixture.client.lock("job").label("<b>\u{1b}").await?;
 
     let outcome = fixture.run("ls").await?;
@@ -104,12 +106,13 @@ async fn groups_cache_entries_but_lists_each_in_json() -> Result {
         "{lines:?}"
     );
     let groups = [
+        "eu:prices web-3 caches 1 key",
         "eu:prices:* web-3 caches 120 keys",
         "old:* web-3 reads 120 keys",
     ];
     assert_eq!(lines[2..], groups);
 
-    let locks = list(&fixture, "eu:*").await?;
+    let locks = list(&fixture, "eu:prices:*").await?;
     assert_eq!(locks.as_array().map(Vec::len), Some(120));
     assert_eq!(locks[0]["cache"], "eu:prices");
     Ok(())

@@ -13,10 +13,12 @@ use crate::holders;
 /// prefix are grouped anyway.
 const MIN_UNMARKED_GROUP: usize = 100;
 
-/// The locks `<name>:*` that nothing but a cache is using. The field names are JSON keys.
+/// The locks that nothing but one cache is using. The field names are JSON keys.
 #[derive(Serialize)]
 pub struct Group<'a> {
     pub name: &'a str,
+    /// What lists these locks: `<name>:*`, or the name alone for a `Cached`.
+    pub pattern: String,
     /// False if the locks only look like cache entries.
     pub is_cache: bool,
     pub keys: usize,
@@ -34,6 +36,7 @@ pub struct Grouped<'a> {
 struct GroupKey<'a> {
     name: &'a str,
     is_cache: bool,
+    is_keyed: bool,
 }
 
 /// Returns the cache whose entry `holder` guards.
@@ -82,7 +85,11 @@ fn group_key(report: &Report) -> Option<GroupKey<'_>> {
         Some(cache) => cache,
         None => lock.name.split_once(':')?.0,
     };
-    Some(GroupKey { name, is_cache })
+    Some(GroupKey {
+        name,
+        is_cache,
+        is_keyed: name != lock.name,
+    })
 }
 
 fn summarize<'a>(key: GroupKey<'a>, locks: &[&'a LockInfo]) -> Group<'a> {
@@ -92,6 +99,7 @@ fn summarize<'a>(key: GroupKey<'a>, locks: &[&'a LockInfo]) -> Group<'a> {
     }
     Group {
         name: key.name,
+        pattern: key.name.to_owned() + if key.is_keyed { ":*" } else { "" },
         is_cache: key.is_cache,
         keys: locks.len(),
         clients,

@@ -107,7 +107,7 @@ fn group_row(group: &Group) -> Row {
     let verb = if group.is_cache { "caches" } else { "reads" };
     let noun = if group.keys == 1 { "key" } else { "keys" };
     [
-        output::escape_controls(group.name) + ":*",
+        output::escape_controls(&group.pattern),
         clients,
         format!("{verb} {} {noun}", group.keys),
         String::new(),

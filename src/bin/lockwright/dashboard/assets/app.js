@@ -68,7 +68,7 @@ function take(data) {
   // A group is one row, which has its clients in place of holders.
   groups = data.groups
   for (const group of groups) {
-    let name = group.name + ':*'
+    let name = group.pattern
     while (locks.has(name)) name += '*'
     const holds = Object.entries(group.clients).map(([id, keys]) => ({ client: shortName(id), keys }))
     locks.set(group.row = name, { name, group, holds, queue: [], permits: 1, first: Infinity, state: '' })
@@ -78,7 +78,7 @@ function take(data) {
 const shortName = client => client.replace(/-[0-9a-f]{16}(\/kept)?$/, '')
 const actorOf = info => ownerIds[info.ticket] ?? JSON.stringify([info.client, info.task, info.label])
 const identity = info => JSON.stringify([info.client, actorOf(info)]) // an owner can act through several clients
-const groupOf = name => locks.get(groups.find(group => name.startsWith(group.name + ':'))?.row)
+const groupOf = name => locks.get(groups.find(group => group.pattern !== group.name && name.startsWith(group.name + ':'))?.row)
 const keysOf = group => many(group.keys, group.is_cache ? 'cached key' : 'read lock')
 const labelled = one => one.label ? `${one.client} “${one.label}”` : one.client
 
@@ -128,8 +128,8 @@ function holder(lock) {
 function drawTop() {
   const tally = { dead: 0, silent: 0, still: 0 }
   const sick = []
-  let clients = 0
-  for (const lock of locks.values()) { if (lock.state) { tally[lock.state]++; sick.push(lock) } clients += queued(lock) }
+  let waiters = 0
+  for (const lock of locks.values()) { if (lock.state) { tally[lock.state]++; sick.push(lock) } waiters += queued(lock) }
   const wrong = sick.length, names = sick.sort((a, b) => a.first - b.first).slice(0, 3).map(lock => lock.name).join(', ')
   const stopped = jobs.filter(job => job.status === 'future')
   const worst = lost ? 'lost' : Object.keys(tally).find(kind => tally[kind]) ?? (stopped.length ? 'still' : 'good')
@@ -138,7 +138,7 @@ function drawTop() {
     : circles.length ? (circles.length > 1 ? `${circles.length} deadlocks` : 'Deadlock')
     : wrong ? `${many(wrong, 'lock')} to check` : stopped.length ? `${many(stopped.length, 'scheduled job')} stopped` : 'Nothing is stuck'
   const keys = is_cache => groups.reduce((sum, group) => sum + (group.is_cache === is_cache ? group.keys : 0), 0)
-  const totals = locks.size ? `${many(locks.size - groups.length + keys(false), 'lock')} held, ${many(clients, 'client')} waiting` +
+  const totals = locks.size ? `${many(locks.size - groups.length + keys(false), 'lock')} held, ${many(waiters, 'waiter')}` +
     (keys(true) ? `, ${many(keys(true), 'cached key')}` : '') : ''
   put($('#verdict span'), title)
   icon($('#verdict svg'), worst)
@@ -256,7 +256,7 @@ const among = clients => clients.map(labelled).find(has)
 
 function arrange() {
   sought = find.value.trim().toLowerCase()
-  const some = [...locks.values()].filter(lock => (!only || lock.state === only) && (has(lock.name) || lock.group && sought.startsWith(lock.group.name.toLowerCase() + ':') || among(lock.holds) || among(lock.queue)))
+  const some = [...locks.values()].filter(lock => (!only || lock.state === only) && (has(lock.name) || lock.group && lock.group.pattern !== lock.group.name && sought.startsWith(lock.group.name.toLowerCase() + ':') || among(lock.holds) || among(lock.queue)))
   // What is wrong, then long waits, the longest first. The rest by name, so that it stays where it is.
   const rank = new Map(some.map(lock => [lock, lock.state ? lock.first - 1e15 : now - lock.first >= SHORT ? lock.first : now - lock.first >= 1000 ? 1e15 : 2e15]))
   order = some.sort((a, b) => rank.get(a) - rank.get(b) || (a.name < b.name ? -1 : 1)).map(lock => lock.name)
