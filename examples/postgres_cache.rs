@@ -7,6 +7,7 @@
 //! DATABASE_URL=postgres://postgres@127.0.0.1/postgres cargo run --features postgres --example postgres_cache
 //! ```
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ pub const SCHEMA: &str = "
     INSERT INTO example_price VALUES (1, 100), (2, 250)";
 
 const SELECT_PRICE: &str = "SELECT cents FROM example_price WHERE id = $1";
+const SELECT_PRICES: &str = "SELECT id, cents FROM example_price WHERE id = ANY($1)";
 const RAISE_PRICE: &str = "UPDATE example_price SET cents = cents + $2 WHERE id = $1";
 const LOG_CHANGE: &str = "INSERT INTO example_price_change VALUES ($1, $2)";
 
@@ -96,6 +98,25 @@ impl Shop {
     }
 }
 
+impl Shop {
+    /// Returns a price for each ID, and queries the missing ones together.
+    pub async fn page(&self, ids: &[i32]) -> Result<Vec<Option<i32>>> {
+        let load = |keys: Vec<String>| {
+            let pool = self.pool.clone(); // for each call, outside the `async` block
+            let select = async move {
+                let ids = keys.iter().map(|key| key.parse()).collect::<Result<Vec<i32>, _>>()?;
+                let rows = pool.get().await.query(SELECT_PRICES, &[&ids]).await?;
+                let found: HashMap<i32, i32> =
+                    rows.iter().map(|it| (it.get(0), it.get(1))).collect();
+                anyhow::Ok(ids.into_iter().map(move |id| (id.to_string(), found.get(&id).copied())))
+            };
+            async { timeout(Duration::from_secs(10), select).await? }
+        };
+        let prices = self.prices.get_many_with(ids.iter().map(i32::to_string), load).await?;
+        Ok(ids.iter().map(|id| *prices[&id.to_string()]).collect())
+    }
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let pool = Pool::connect(&std::env::var("DATABASE_URL")?).await?;
@@ -110,6 +131,7 @@ async fn main() -> Result<()> {
     println!("before the write: {:?}", web.price(1).await?);
     admin.raise_price(1, 20).await?;
     println!("after the write: {:?}", web.price(1).await?);
+    println!("a page: {:?}", web.page(&[1, 2, 3]).await?);
 
     tokio::join!(web_client.close(), admin_client.close());
     Ok(())

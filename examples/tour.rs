@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use anyhow::{Ok, Result};
+use anyhow::Result;
 use lockwright::{Client, Lock};
 use tokio::sync::mpsc;
 
@@ -44,7 +44,7 @@ async fn cache(reader: &Client, writer: &Client) -> Result<()> {
     let read_price = async || {
         let query = async {
             queries.fetch_add(1, SeqCst);
-            Ok(database.load(SeqCst))
+            anyhow::Ok(database.load(SeqCst))
         };
         prices.get("boots", query).await
     };
@@ -54,7 +54,7 @@ async fn cache(reader: &Client, writer: &Client) -> Result<()> {
     let write = writer.cache::<u32>("prices", 1000).write("boots");
     let update = async |_| {
         database.store(95, SeqCst);
-        Ok(())
+        anyhow::Ok(())
     };
     write.call(update).await?; // in a request handler, use `call_to_completion`
     let after = read_price().await?;
@@ -72,7 +72,7 @@ async fn jobs(runners: [&Client; 2]) -> Result<()> {
         });
         let job = turn.call(async move |_| {
             println!("fair lock: job {number} runs");
-            Ok(())
+            anyhow::Ok(())
         });
         jobs.push(tokio::spawn(job));
         is_queued.recv().await;

@@ -171,13 +171,16 @@ fn pages_with_rust_code_are_doctests() {
     }
 }
 
-/// A doctest would not compile without the `postgres` feature, so the block is marked `rs`.
+/// A doctest would not compile without the `postgres` feature, so the blocks are marked `rs`.
 #[test]
 fn caching_guide_quotes_the_postgres_example() {
     let guide = read(Path::new("docs/caching.md"));
-    let (_, rest) = guide.split_once("```rs\n").expect("a quoted block");
-    let (quote, _) = rest.split_once("```").expect("the end of the block");
-    assert!(read(Path::new("examples/postgres_cache.rs")).contains(quote));
+    let blocks: Vec<_> = guide.split("```rs\n").skip(1).collect();
+    assert_eq!(blocks.len(), 2);
+    for block in blocks {
+        let (quote, _) = block.split_once("```").expect("the end of the block");
+        assert!(read(Path::new("examples/postgres_cache.rs")).contains(quote));
+    }
 }
 
 #[test]

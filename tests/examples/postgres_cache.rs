@@ -70,7 +70,8 @@ fn prints_the_new_price_with_locks_in_memory_and_in_the_database() {
             .expect("run the example");
         assert_eq!(
             String::from_utf8_lossy(&output.stdout),
-            "before the write: Some(100)\nafter the write: Some(120)\n",
+            "before the write: Some(100)\nafter the write: Some(120)\n\
+             a page: [Some(120), Some(250), None]\n",
             "{}",
             String::from_utf8_lossy(&output.stderr)
         );
@@ -117,5 +118,15 @@ async fn waiting_writers_leave_the_pool_to_loads() -> Result<()> {
     blocker.unlock().await?;
     try_join_all(writes).await?.into_iter().collect::<Result<()>>()?;
     assert_eq!(fleet.reader.price(1).await?, Some(140));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn page_in_a_spawned_task_keeps_the_order_of_its_ids() -> Result<()> {
+    let fleet = Fleet::start().await?;
+    let shop = fleet.reader.clone();
+    let page = tokio::spawn(async move { shop.page(&[2, 9, 1, 2]).await });
+    assert_eq!(page.await??, [Some(250), None, Some(100), Some(250)]);
     Ok(())
 }
