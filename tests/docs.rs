@@ -5,8 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-#[path = "docs/job_recipes.rs"]
-mod job_recipes;
 #[path = "docs/traps.rs"]
 mod traps;
 

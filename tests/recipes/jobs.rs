@@ -1,4 +1,4 @@
-//! Runs the recipes for jobs. The functions at the top are copies of those in `docs/recipes.md`.
+//! The recipes for jobs.
 
 use std::cell::Cell;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,6 +7,8 @@ use anyhow::{Result, bail};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError};
 use tokio::time::sleep;
+
+use crate::hosts;
 
 async fn sync(client: &Client, slot: SystemTime, job: impl Job) -> Result<()> {
     let lock = client.lock("sync");
@@ -40,35 +42,23 @@ async fn set_pool_size(client: &Client, size: u32) -> Result<(), LockError> {
     pool(client).resize(size).await
 }
 
+async fn run_urgent(client: &Client, job: impl Job) -> Result<()> {
+    client.fair_lock("jobs").call(|_| job).await
+}
+
+async fn run_bulk(client: &Client, job: impl Job) -> Result<()> {
+    client.fair_lock("jobs:bulk").call(|_| run_urgent(client, job)).await
+}
+
+// End of the copies.
+
 trait Job: Future<Output = Result<()>> {}
 impl<F: Future<Output = Result<()>>> Job for F {}
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-async fn hosts() -> Result<Vec<Client>> {
-    let url = format!("memory://{}", fastrand::u64(..));
-    Ok(try_join_all((0..3).map(|_| Client::connect(&url).into_future())).await?)
-}
-
 fn minute(number: u32) -> SystemTime {
     UNIX_EPOCH + number * MINUTE
-}
-
-#[test]
-fn manual_has_the_same_code() {
-    let squeeze = |text: &str| text.split_whitespace().collect::<String>().replace(",)", ")");
-    let manual = squeeze(include_str!("../../docs/recipes.md"));
-    let source = include_str!("job_recipes.rs");
-    let recipes = source.split("\n\n").take_while(|item| !item.starts_with("trait"));
-    let recipes: Vec<_> = recipes.filter(|item| item.contains("fn ")).collect();
-    assert_eq!(recipes.len(), 6);
-    for recipe in recipes {
-        let recipe = recipe.replace("impl Job", "impl Future<Output = Result<()>>");
-        assert!(
-            manual.contains(&squeeze(&recipe)),
-            "docs/recipes.md lacks {recipe}"
-        );
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -159,5 +149,27 @@ async fn pool_is_resized_beside_running_jobs() -> Result<()> {
     assert!(running.iter().all(|guard| guard.is_held()) && old.try_lock().await?.is_none());
     running.remove(0).unlock().await?;
     assert!(old.try_lock().await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn urgent_job_waits_for_one_bulk_job() -> Result<()> {
+    let (hosts, finished) = (hosts().await?, Cell::new(0));
+    let job = async || {
+        sleep(MINUTE).await;
+        finished.set(finished.get() + 1);
+        Ok(())
+    };
+    let backlog = try_join_all((0..20).map(|index| run_bulk(&hosts[index % 2], job())));
+    let urgent = async {
+        sleep(5 * MINUTE / 2).await;
+        run_urgent(&hosts[2], async {
+            assert_eq!(finished.get(), 3);
+            job().await
+        })
+        .await
+    };
+    tokio::try_join!(backlog, urgent)?;
+    assert_eq!(finished.get(), 21);
     Ok(())
 }

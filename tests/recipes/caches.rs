@@ -1,0 +1,195 @@
+//! The recipes for caches.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures_util::future::try_join_all;
+use lockwright::{Cache, Client};
+use moka::{future::Cache as Moka, policy::EvictionPolicy};
+use tokio::time::{Instant, sleep};
+
+use crate::hosts;
+
+async fn get_rate(
+    rates: &Cache<u32>,
+    key: String,
+    load: impl Future<Output = Result<u32>> + Send + 'static,
+) -> Result<Arc<u32>> {
+    let usable = rates.clone().max_age(Duration::from_secs(600));
+    let recent = rates.clone().max_age(Duration::from_secs(60));
+    let Some(rate) = usable.get_if_cached(&key) else {
+        return Ok(usable.get_with(&key, || load).await?);
+    };
+    if recent.get_if_cached(&key).is_none() {
+        tokio::spawn(async move { recent.get_with(&key, || load).await });
+    }
+    Ok(rate)
+}
+
+async fn tagged<T>(cache: &Cache<T>, tags: &Cache<Instant>, tag: &str) -> Result<Cache<T>> {
+    let since = tags.get_with(tag, || async { anyhow::Ok(Instant::now()) }).await?;
+    Ok(cache.clone().max_age(since.elapsed()))
+}
+
+fn file_store(max_bytes: u64) -> Moka<u64, Arc<[u8]>> {
+    Moka::builder()
+        .weigher(|_, file: &Arc<[u8]>| (file.len() + 200).try_into().unwrap_or(u32::MAX))
+        .max_capacity(max_bytes)
+        .eviction_policy(EvictionPolicy::lru()) // the default would favor old versions
+        .build()
+}
+
+async fn get_file(
+    versions: &Cache<u64>,
+    store: &Moka<u64, Arc<[u8]>>,
+    key: &str,
+    load: impl Future<Output = Result<Arc<[u8]>>>,
+) -> Result<Arc<[u8]>> {
+    static NEXT_VERSION: AtomicU64 = AtomicU64::new(0);
+    let new_version = || async { anyhow::Ok(NEXT_VERSION.fetch_add(1, Relaxed)) };
+    let version = versions.get_with(key, new_version).await?;
+    store.try_get_with(*version, load).await.map_err(anyhow::Error::msg)
+}
+
+struct Token {
+    lifetime: Duration,
+}
+
+async fn get_token(
+    tokens: &Cache<Token>,
+    key: &str,
+    load: impl Future<Output = Result<Token>> + Send + 'static,
+) -> Result<Arc<Token>> {
+    let shortest = Duration::from_secs(10);
+    let lifetime = tokens.get_if_cached(key).map_or(shortest, |token| token.lifetime);
+    Ok(tokens.clone().max_age(lifetime).get_with(key, || load).await?)
+}
+
+// End of the copies.
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Counts the queries, each of which takes a second.
+#[derive(Clone, Default)]
+struct Source(Arc<AtomicU64>);
+
+impl Source {
+    fn query<T>(&self, result: Option<T>) -> impl Future<Output = Result<T>> + use<T> {
+        let queries = self.0.clone();
+        async move {
+            queries.fetch_add(1, Relaxed);
+            sleep(SECOND).await;
+            result.context("the source is down")
+        }
+    }
+
+    fn take_count(&self) -> u64 {
+        self.0.swap(0, Relaxed)
+    }
+}
+
+async fn write(client: &Client, cache: &str, key: &str) -> Result<()> {
+    client
+        .cache::<()>(cache, 1)
+        .write(key)
+        .call_to_completion(async |_| Ok(()))
+        .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn refresh_delays_no_lookup_and_may_fail_until_expiry() -> Result<()> {
+    let (hosts, source) = (hosts().await?, Source::default());
+    let rates = hosts[0].cache("rates", 10);
+    let get = |result| get_rate(&rates, "eur".into(), source.query(result));
+    assert_eq!(*get(Some(1)).await?, 1);
+    source.take_count();
+
+    for result in [None, None, Some(2)] {
+        sleep(70 * SECOND).await;
+        let started = Instant::now();
+        let seen = try_join_all((0..20).map(|_| get(result))).await?;
+        assert!(started.elapsed().is_zero() && seen.iter().all(|rate| **rate == 1));
+        sleep(5 * SECOND).await;
+        assert_eq!(source.take_count(), 1);
+    }
+    assert_eq!(*get(None).await?, 2);
+
+    write(&hosts[1], "rates", "eur").await?;
+    assert_eq!(*get(Some(3)).await?, 3);
+    sleep(600 * SECOND).await;
+    assert!(get(None).await.is_err());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_of_a_tag_reloads_only_its_keys() -> Result<()> {
+    let (hosts, source) = (hosts().await?, Source::default());
+    let (pages, tags) = (hosts[0].cache("pages", 100), hosts[0].cache("tags", 10));
+    let get = async |key: usize, version: u32| {
+        let tag = ["even", "odd"][key % 2];
+        // The paused clock would give a value the same age as its tag, which counts as too old.
+        tagged(&pages, &tags, tag).await?;
+        sleep(SECOND / 100).await;
+        let pages = tagged(&pages, &tags, tag).await?;
+        anyhow::Ok(*pages.get_with(&key.to_string(), || source.query(Some(version))).await?)
+    };
+    let get_all = |version| try_join_all((0..4).map(move |key| get(key, version)));
+    assert_eq!(get_all(1).await?, [1; 4]);
+    assert_eq!(get_all(2).await?, [1; 4]);
+    write(&hosts[1], "tags", "odd").await?;
+    assert_eq!(get_all(3).await?, [1, 3, 1, 3]);
+    assert_eq!(get_all(4).await?, [1, 3, 1, 3]);
+
+    // A lookup after the write must not share a load from before it.
+    let after_write = async {
+        sleep(SECOND / 2).await;
+        write(&hosts[1], "tags", "odd").await?;
+        get(5, 6).await
+    };
+    assert_eq!(tokio::try_join!(get(5, 5), after_write)?, (5, 6));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_is_bounded_in_bytes_and_never_stale() -> Result<()> {
+    let (hosts, source) = (hosts().await?, Source::default());
+    let (versions, store) = (hosts[0].cache("files", 100), file_store(50_000));
+    let get = async |key: &str, byte: u8| {
+        let load = source.query(Some(vec![byte; 10_000].into()));
+        anyhow::Ok(get_file(&versions, &store, key, load).await?[0])
+    };
+    for key in 0..20 {
+        get(&key.to_string(), 1).await?;
+    }
+    store.run_pending_tasks().await;
+    assert_eq!(store.entry_count(), 4);
+    assert_eq!((get("19", 2).await?, get("0", 2).await?), (1, 2));
+
+    let after_write = async {
+        sleep(SECOND / 2).await;
+        write(&hosts[1], "files", "new").await?;
+        get("new", 4).await
+    };
+    assert_eq!(tokio::try_join!(get("new", 3), after_write)?, (3, 4));
+    assert_eq!(get("new", 5).await?, 4);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_token_is_reloaded_after_its_own_lifetime() -> Result<()> {
+    let hosts = hosts().await?;
+    let tokens = hosts[0].cache("tokens", 10);
+    let count_loads = async |key, lifetime| {
+        let (source, started) = (Source::default(), Instant::now());
+        while started.elapsed() < 90 * SECOND {
+            get_token(&tokens, key, source.query(Some(Token { lifetime }))).await?;
+            sleep(SECOND).await;
+        }
+        anyhow::Ok(source.take_count())
+    };
+    let loads = tokio::try_join!(count_loads("a", 20 * SECOND), count_loads("b", 60 * SECOND))?;
+    assert_eq!(loads, (5, 2));
+    Ok(())
+}

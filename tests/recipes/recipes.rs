@@ -1,0 +1,31 @@
+//! Runs the recipes of `docs/recipes.md`. Each module starts with copies of their functions.
+
+use anyhow::Result;
+use futures_util::future::try_join_all;
+use lockwright::Client;
+
+mod caches;
+mod jobs;
+
+async fn hosts() -> Result<Vec<Client>> {
+    let url = format!("memory://{}", fastrand::u64(..));
+    Ok(try_join_all((0..3).map(|_| Client::connect(&url).into_future())).await?)
+}
+
+#[test]
+fn manual_has_the_same_code() {
+    let squeeze = |text: &str| text.split_whitespace().collect::<String>().replace(",)", ")");
+    let manual = squeeze(include_str!("../../docs/recipes.md"));
+    for (source, count) in [(include_str!("caches.rs"), 5), (include_str!("jobs.rs"), 8)] {
+        let (copies, _) = source.split_once("// End of the copies.").expect("the marker");
+        let recipes: Vec<_> = copies.split("\n\n").filter(|item| item.contains("fn ")).collect();
+        assert_eq!(recipes.len(), count);
+        for recipe in recipes {
+            let recipe = recipe.replace("impl Job", "impl Future<Output = Result<()>>");
+            assert!(
+                manual.contains(&squeeze(&recipe)),
+                "docs/recipes.md lacks {recipe}"
+            );
+        }
+    }
+}
