@@ -149,7 +149,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// As for [`lock`](Lock::lock), but an unresponsive backend is reported after about two seconds.
+    /// As for [`lock`](Lock::lock), but an unresponsive backend is reported as with a
+    /// [`timeout`](Lock::timeout) of zero.
     #[doc(alias = "try_acquire")]
     pub fn try_lock(
         &self,
@@ -161,8 +162,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// As for [`lock`](Lock::lock), but an unresponsive backend is reported within two seconds
-    /// after `limit` (which counts as at least one second) if that is sooner.
+    /// As for [`lock`](Lock::lock), but an unresponsive backend is reported as with a
+    /// [`timeout`](Lock::timeout) of `limit`.
     ///
     /// # Examples
     ///

@@ -69,8 +69,9 @@ impl Lock {
     /// Acquiring then fails with [`LockError::TimedOut`](crate::LockError::TimedOut), or returns `Ok(None)` from the methods
     /// that start with `try_`. To limit how long the lock is held, use [`max_hold`](Lock::max_hold).
     ///
-    /// The limit covers every request before the work starts. If the client gets no replies, the
-    /// error is [`LockError::Unavailable`](crate::LockError::Unavailable), up to 2.5 s after the limit.
+    /// The limit covers every request before the work starts. If the server hangs, the call returns
+    /// within 4 s after the limit, usually with [`LockError::Unavailable`](crate::LockError::Unavailable).
+    /// A server that is still replying to this client's earlier requests is waited for.
     ///
     /// # Examples
     ///

@@ -55,7 +55,33 @@ async fn late_outage_does_not_extend_a_timed_acquire() -> Result {
     tokio::time::pause();
     tokio::time::advance(580 * SECOND).await;
     assert!(matches!(waiter.await?, Err(LockError::Unavailable(_))));
-    assert!(started.elapsed() <= (600 + 6) * SECOND);
+    assert!(started.elapsed() <= (600 + 4) * SECOND);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn every_kind_of_lock_keeps_its_limit_on_a_hung_server() -> Result {
+    let server = Server::start();
+    let client = connect(server.url() + "?unavailable_after=1h").await;
+    server.signal("STOP");
+    tokio::time::pause();
+    for limit in [0, 1, 60].map(|seconds| seconds * SECOND) {
+        for lock in [
+            client.lock("a"),
+            client.rw_lock("b").read(),
+            client.semaphore("c", 3),
+            client.lock_all(["d", "e"]),
+        ] {
+            let started = Instant::now();
+            let result = lock.try_lock_for(limit).await;
+            assert!(
+                matches!(result, Err(LockError::Unavailable(_))),
+                "{lock:?}: {result:?}"
+            );
+            assert!(started.elapsed() <= limit + 4 * SECOND, "{lock:?}");
+        }
+    }
     Ok(())
 }
 
