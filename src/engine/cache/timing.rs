@@ -4,7 +4,7 @@
 //! a writer steps aside, or a lookup starts a second load. A caller fails only at [`load_limit`] and
 //! [`lookup_timeout`], which are at least a lease, or on the evidence of a cycle.
 //!
-//! The manual promises the bounds that the assertions below name, and not these values.
+//! The manual states the times that the assertions below name, and not these values.
 
 use std::time::Duration;
 

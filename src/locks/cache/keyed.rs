@@ -69,7 +69,7 @@ impl<T> Cache<T> {
     /// client's lease, and cached values a shorter one: see `docs/cache-reference.md` and
     /// [`Lock::lease`].
     ///
-    /// Redlock, etcd and ZooKeeper always use the client's lease.
+    /// Redlock, etcd and ZooKeeper refuse any lease but the client's.
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);

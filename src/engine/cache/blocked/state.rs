@@ -20,6 +20,11 @@
 //! while it answers, plus a few round trips. It delays a write until its volume lease has ended, at
 //! most 6 s, and the next listing. Where holds have no volume lease, it delays a write for the
 //! client's lease. A live load is waited for in the queue, unless it has run for 5 s.
+//!
+//! A reader that joins while the writer is aside is not awaited, so if that one dies or hangs too,
+//! lookups wait as long as the writer does. The same holds behind a writer that never steps aside: one
+//! that is fair, is about to time out, or uses a plain lock. A cache whose round trip exceeds 300 ms
+//! looks silent, so a writer may wait for two of its loads.
 
 use std::collections::BTreeMap;
 use std::mem;
