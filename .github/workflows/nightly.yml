@@ -31,6 +31,7 @@ jobs:
           - mutation
           - package
           - features
+          - variants
           - minimum_rust
           - applications
     runs-on: ubuntu-latest

@@ -14,15 +14,15 @@ use simulation::seeds;
 
 use self::run::run;
 use self::scenario::Scenario;
-use super::DEFAULT_PROGRAMS;
 use super::observer::Violation;
 
 /// A scenario takes far more CPU than a program, so it counts as this many.
 const WEIGHT: usize = 20;
+const DEFAULT_SCENARIOS: usize = 24;
 
 #[test]
 fn fleet_recovers_from_any_disturbance() {
-    let seeds = seeds(DEFAULT_PROGRAMS);
+    let seeds = seeds((DEFAULT_SCENARIOS * WEIGHT) as u64);
     let count = seeds.clone().count().div_ceil(WEIGHT);
     println!("{count} scenarios from seed {}", seeds.start);
     let mut failures = BTreeMap::<_, usize>::new();
