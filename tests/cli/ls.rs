@@ -94,7 +94,9 @@ async fn groups_cache_entries_but_lists_each_in_json() -> Result {
         cache.get(&key.to_string(), load).await?;
         readers.push(fixture.client.rw_lock(format!("old:{key}")).read().await?);
     }
-    let single = fixture.client.rw_lock("eu:prices").cached();
+    // With the fixture's short lease, a `Cached` takes an ordinary read lock.
+    let other = lockwright::Client::connect(fixture.server.url()).name("web-4").await?;
+    let single = other.rw_lock("eu:prices").cached();
     single.get(async { Ok::<_, LockError>(0) }).await?;
     let _guard = fixture.client.lock("job").label("<b>\u{1b}").await?;
 
@@ -106,7 +108,7 @@ async fn groups_cache_entries_but_lists_each_in_json() -> Result {
         "{lines:?}"
     );
     let groups = [
-        "eu:prices web-3 caches 1 key",
+        "eu:prices web-4 caches 1 key",
         "eu:prices:* web-3 caches 120 keys",
         "old:* web-3 reads 120 keys",
     ];
