@@ -229,3 +229,17 @@ async fn entries_removed_during_an_outage_are_released_afterwards() -> Result {
     assert_eq!(other.inspect("c:*").await?, []);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn lookup_of_a_cached_key_fails_after_unavailable_after() -> Result {
+    let (cache, client, _) = setup(10).await;
+    let get = || cache.get("a", async { Ok::<_, LockError>(1) });
+    get().await?;
+    client.faults()?.start_outage();
+    sleep(MILLI).await;
+    // The cache's lease ends during this wait, which must not restart it.
+    let started = Instant::now();
+    assert!(matches!(get().await, Err(LockError::Unavailable(_))));
+    assert_eq!(started.elapsed().as_secs(), 10);
+    Ok(())
+}

@@ -173,7 +173,10 @@ pub(in crate::engine) async fn confirm(
 ) -> Result<()> {
     let (owner, hold) = (session.clone(), ticket.clone());
     let renewal = async move {
-        if hold.needs_revalidation() && hold.is_held() {
+        // An entry lapses during an outage. Success without a request would then restart its lookup's
+        // wait for `unavailable_after`.
+        let is_outage = || !hold.is_volume() && !owner.backend.is_connected_for(&hold.request.lock);
+        if hold.needs_revalidation() && (hold.is_held() || is_outage()) {
             owner.link.ensure_usable(owner.link.locate_caller())?;
             let request = Request {
                 lease: hold.current_lease(),
