@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use lockwright::Client;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -46,11 +46,12 @@ async fn main() -> Result<()> {
         stop.send_replace(true);
     });
 
-    try_join_all((0..100).map(|_| run_job(&client, is_stopping.clone()))).await?;
+    // `try_join_all` would cancel the running job as soon as a queued one fails.
+    let results = join_all((0..100).map(|_| run_job(&client, is_stopping.clone()))).await;
     client.close().await; // waits until the backend has acknowledged every release
 
     let is_free = next.lock("jobs").try_lock().await?.is_some();
     println!("lock is free after shutdown: {is_free}");
     next.close().await;
-    Ok(())
+    results.into_iter().collect()
 }
