@@ -50,7 +50,8 @@ async fn get_file(
     static NEXT_VERSION: AtomicU64 = AtomicU64::new(0);
     let new_version = || async { anyhow::Ok(NEXT_VERSION.fetch_add(1, Relaxed)) };
     let version = versions.get_with(key, new_version).await?;
-    store.try_get_with(*version, load).await.map_err(anyhow::Error::msg)
+    let file = store.try_get_with(*version, load).await;
+    file.map_err(|error| anyhow::anyhow!("{error:#}"))
 }
 
 struct Token {
