@@ -13,14 +13,15 @@ use lockwright::{Cache, Client, Owner};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
 
+use crate::Result;
 use crate::support::server::Server;
 use crate::workload::median;
-use crate::{ROUNDS, Result};
 
 mod fleet;
 mod hits;
 mod loads;
 
+const ROUNDS: usize = 5;
 const KEYS: usize = 10_000;
 const CLIENTS: usize = 4;
 const TASKS: usize = 64;

@@ -1,18 +1,22 @@
 //! The other Rust lock implementations.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use distkit::lock::{LockOptions, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redis::aio::{ConnectionLike, ConnectionManager};
-use redis::{Cmd, Value};
+use redis::{Cmd, Script, Value};
 use rslock::LockManager;
 
 use crate::Result;
 use crate::workload::{Locks, Mode, implement_locks};
 
 const LEASE: Duration = Duration::from_secs(30);
-const COMPARE_AND_DELETE: &str =
-    "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end";
+static COMPARE_AND_DELETE: LazyLock<Script> = LazyLock::new(|| {
+    Script::new(
+        "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end",
+    )
+});
 
 implement_locks!(released);
 
@@ -47,8 +51,8 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Locks for SetNx<C> {
     }
 
     async fn unlock(&self, held: SetNxGuard) -> Result {
-        let delete = ["EVAL", COMPARE_AND_DELETE, "1", &held.name, &held.token];
-        self.query(&delete).await.map(drop)
+        let mut delete = COMPARE_AND_DELETE.key(&held.name);
+        Ok(delete.arg(&held.token).invoke_async(&mut self.0.clone()).await?)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Compares lockwright with other lock libraries on one Redis. Run it through `scripts/bench`.
 //!
-//! Every round runs all libraries in turn, so that machine load affects them alike.
+//! Every round runs all libraries in turn, so that machine load affects them alike. Each run starts
+//! its own servers and processes.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -9,11 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use crate::report::{Results, Sample};
-use crate::runner::{ROUND, Runner};
+use crate::runner::Runner;
 use crate::support::cluster::Cluster;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::table::{LIBRARIES, Library, Program, ROWS, Target};
+use crate::table::{LIBRARIES, Library, Program, ROWS, Row, Target};
 use crate::workload::median;
 
 mod cache;
@@ -27,7 +28,10 @@ mod table;
 #[path = "../../workload/mod.rs"]
 mod workload;
 
-const ROUNDS: usize = 5;
+const RUNS: usize = 5;
+/// Short rounds flatter lockwright. Its released locks stay in the server, which slows down as it fills.
+const ROUND: Duration = Duration::from_secs(2);
+const WARM_UP_ROUND: Duration = Duration::from_millis(500);
 
 type Result<T = ()> = anyhow::Result<T>;
 
@@ -42,14 +46,32 @@ fn main() -> Result {
 
 fn compare(row_filter: &str, library_filter: &str) -> Result {
     let matches = |title: &str, filter: &str| filter.split('|').any(|part| title.contains(part));
-    let libraries = || LIBRARIES.iter().filter(|library| matches(library.title, library_filter));
+    let rows: Vec<_> = ROWS.iter().filter(|row| matches(row.title, row_filter)).collect();
+    let is_selected = |library: &&Library| match library_filter {
+        "" => !library.is_released(),
+        filter => matches(library.title, filter),
+    };
+    let libraries: Vec<_> = LIBRARIES.iter().filter(is_selected).collect();
+    let mut results = Results::default();
+    for number in 1..=RUNS {
+        eprintln!("run {number} of {RUNS}");
+        run(&rows, &libraries, &mut results)?;
+    }
+    println!("{}", results.tables());
+    if row_filter.is_empty() && library_filter.is_empty() {
+        results.write_to_manual()?;
+    }
+    Ok(())
+}
+
+fn run(rows: &[&Row], libraries: &[&Library], results: &mut Results) -> Result {
     let server = Server::start();
     let proxy = Proxy::to(server.port());
     proxy.delay(Duration::from_micros(500)); // in each direction
     let cluster = tokio::runtime::Runtime::new()?.block_on(Cluster::start(3, 0));
 
     let mut runners = BTreeMap::new();
-    for library in libraries() {
+    for library in libraries {
         let mut runner = Runner::start(library.program)?;
         if library.program == Program::Java {
             warm_up(&mut runner, library, server.port())?;
@@ -57,10 +79,8 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
         runners.insert(library.title, runner);
     }
 
-    let mut results = Results::default();
-    for round in 1..=ROUNDS {
-        eprintln!("round {round} of {ROUNDS}");
-        for row in ROWS.iter().filter(|row| matches(row.title, row_filter)) {
+    for row in rows {
+        for _ in 0..row.rounds() {
             let (port, servers) = match row.target {
                 Target::Server => (server.port(), slice::from_ref(&server)),
                 Target::DistantServer => (proxy.port(), slice::from_ref(&server)),
@@ -69,7 +89,7 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
             let cpu_seconds = || servers.iter().map(Server::cpu_seconds).sum::<f64>();
             // In a fixed order, one library would always follow the JVM and its background threads.
             let mut order: Vec<_> =
-                libraries().filter(|library| library.workload(row).is_some()).collect();
+                libraries.iter().filter(|library| library.workload(row).is_some()).collect();
             fastrand::shuffle(&mut order);
             for library in order {
                 // One library's keys must not expire on another's time.
@@ -79,7 +99,7 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
                 let cpu_before = cpu_seconds();
                 let runner = runners.get_mut(library.title).context("no runner")?;
                 let measured = runner
-                    .run(library, port, row)
+                    .run(library, port, row, ROUND)
                     .with_context(|| format!("{}: {}", library.title, row.title))?;
                 let cycles = measured.result * ROUND.as_secs_f64();
                 let server_micros = (cpu_seconds() - cpu_before) * 1e6 / cycles;
@@ -94,23 +114,19 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
             }
         }
     }
-    println!("{}", results.tables());
-    if row_filter.is_empty() && library_filter.is_empty() {
-        results.write_to_manual()?;
-    }
     Ok(())
 }
 
 /// Runs every workload, and then continues until the JIT compiler has stopped raising the rate.
 fn warm_up(runner: &mut Runner, library: &Library, port: u16) -> Result {
     for row in ROWS.iter().chain(&ROWS).filter(|row| library.workload(row).is_some()) {
-        runner.run(library, port, row)?;
+        runner.run(library, port, row, WARM_UP_ROUND)?;
     }
     let started = Instant::now();
     let mut best = 0.0;
     loop {
         let rates: Vec<_> = (0..10)
-            .map(|_| Ok(runner.run(library, port, &ROWS[0])?.result))
+            .map(|_| Ok(runner.run(library, port, &ROWS[0], WARM_UP_ROUND)?.result))
             .collect::<Result<_>>()?;
         let rate = median(rates);
         eprintln!("warming up {}: {rate:.0}/s", library.title);

@@ -1,7 +1,7 @@
-//! Formats the results: all of them for the terminal, and a chart and one table for the manual.
+//! Formats the results: all of them for the terminal, and a chart and two tables for the manual.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::{fmt, fs};
 
 use anyhow::Context;
 
@@ -20,7 +20,22 @@ pub struct Sample {
     pub server_micros: f64,
 }
 
-/// One sample per round, by the titles of the row and the library.
+/// lockwright's speed relative to another library, over all runs. Above 1, lockwright is faster.
+struct Speedup {
+    over: &'static str,
+    median: f64,
+    lowest: f64,
+    highest: f64,
+}
+
+impl fmt::Display for Speedup {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let [median, lowest, highest] = [self.median, self.lowest, self.highest].map(three_digits);
+        write!(f, "{median}x ({lowest} to {highest})")
+    }
+}
+
+/// One sample per round, in the order of the runs, by the titles of the row and the library.
 #[derive(Default)]
 pub struct Results(BTreeMap<&'static str, BTreeMap<&'static str, Vec<Sample>>>);
 
@@ -39,12 +54,16 @@ impl Results {
         let (prose, _) = page.split_once(MARKER).context("the page has no marker")?;
         let published = LIBRARIES.iter().filter(|library| !library.is_released());
         let table = self.throughput(&published.collect::<Vec<_>>());
-        fs::write(PAGE, format!("{prose}{MARKER}\n{table}"))?;
+        fs::write(
+            PAGE,
+            format!("{prose}{MARKER}\n{}\n{table}", self.headlines()),
+        )?;
 
         let [ours, _, _, _, set_nx, ..] = &LIBRARIES;
         let rows = ROWS.iter().map(|row| Bars {
             title: row.title.replace('`', ""),
-            ratios: [self.speedup_over_best(row), self.speedup(row, ours, set_nx)],
+            ratios: [self.speedup_over_best(row), self.speedup(row, ours, set_nx)]
+                .map(|it| Some(it?.median)),
         });
         let rows: Vec<_> = rows.filter(|row| row.ratios != [None; 2]).collect();
         let series = [
@@ -52,6 +71,20 @@ impl Results {
             "lockwright vs SET NX",
         ];
         Ok(fs::write(CHART, chart::draw(series, &rows)?)?)
+    }
+
+    fn headlines(&self) -> String {
+        let [ours, _, _, _, set_nx, ..] = &LIBRARIES;
+        let columns = ["vs `SET NX`", "vs the fastest other library"];
+        table("Headline ratios", &columns, |row| {
+            if !row.is_headline {
+                return Vec::new();
+            }
+            vec![
+                self.speedup(row, ours, set_nx).map(|it| it.to_string()),
+                self.speedup_over_best(row).map(|it| format!("{}: {it}", it.over)),
+            ]
+        })
     }
 
     fn throughput(&self, libraries: &[&Library]) -> String {
@@ -116,22 +149,30 @@ impl Results {
                 self.speedup(row, fred, released_fred),
                 self.speedup(row, redis, released_redis),
             ];
-            ratios.map(|ratio| Some(format!("{}x", three_digits(ratio?)))).into()
+            ratios.map(|ratio| Some(ratio?.to_string())).into()
         })
     }
 
-    fn speedup_over_best(&self, row: &Row) -> Option<f64> {
+    fn speedup_over_best(&self, row: &Row) -> Option<Speedup> {
         let [ours, _, _, _, _, others @ ..] = &LIBRARIES;
         let ratios = others.iter().filter_map(|it| self.speedup(row, ours, it));
-        ratios.reduce(f64::min)
+        ratios.min_by(|left, right| left.median.total_cmp(&right.median))
     }
 
-    /// Returns the median of the per-round ratios. Above 1, `ours` is faster.
-    fn speedup(&self, row: &Row, ours: &Library, theirs: &Library) -> Option<f64> {
+    /// The ratio of a run is the median of its per-round ratios.
+    fn speedup(&self, row: &Row, ours: &Library, theirs: &Library) -> Option<Speedup> {
         let rounds = self.samples(row, ours)?.iter().zip(self.samples(row, theirs)?);
-        let ratio =
-            median(rounds.map(|(ours, theirs)| ours.measured.result / theirs.measured.result));
-        Some(if row.is_latency() { 1.0 / ratio } else { ratio })
+        let ratios: Vec<_> = rounds
+            .map(|(ours, theirs)| ours.measured.result / theirs.measured.result)
+            .map(|ratio| if row.is_latency() { 1.0 / ratio } else { ratio })
+            .collect();
+        let runs = || ratios.chunks(row.rounds()).map(|run| median(run.iter().copied()));
+        Some(Speedup {
+            over: theirs.title,
+            median: median(runs()),
+            lowest: runs().reduce(f64::min)?,
+            highest: runs().reduce(f64::max)?,
+        })
     }
 
     fn by_library(

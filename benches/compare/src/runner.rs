@@ -13,7 +13,6 @@ use crate::Result;
 use crate::table::{Library, Program, Row, Target};
 use crate::workload::Measurement;
 
-pub const ROUND: Duration = Duration::from_millis(500);
 /// Precedes the port of a cluster node.
 pub const CLUSTER_PREFIX: &str = "cluster:";
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -42,7 +41,13 @@ impl Runner {
         Ok(Self { child, stdout })
     }
 
-    pub fn run(&mut self, library: &Library, port: u16, row: &Row) -> Result<Measurement> {
+    pub fn run(
+        &mut self,
+        library: &Library,
+        port: u16,
+        row: &Row,
+        length: Duration,
+    ) -> Result<Measurement> {
         let workload = library.workload(row).context("unsupported workload")?;
         let workload = serde_json::to_string(&workload)?.replace('"', "");
         let prefix = match row.target {
@@ -55,7 +60,7 @@ impl Runner {
             library.id(),
             row.clients,
             row.tasks,
-            ROUND.as_millis(),
+            length.as_millis(),
             fastrand::u32(..)
         );
         self.child.stdin.as_mut().context("no stdin")?.write_all(request.as_bytes())?;

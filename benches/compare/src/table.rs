@@ -9,6 +9,8 @@ pub struct Row {
     /// The total over all clients. Zero for a handoff.
     pub tasks: usize,
     pub target: Target,
+    /// The README quotes this row.
+    pub is_headline: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -21,9 +23,9 @@ pub enum Target {
 }
 
 pub const ROWS: [Row; 19] = [
-    Row::new("uncontended, 1 task", Workload::Fresh, 1, 1),
-    Row::new("uncontended, 64 tasks", Workload::Fresh, 1, 64),
-    Row::new("uncontended, 256 tasks", Workload::Fresh, 1, 256),
+    Row::new("uncontended, 1 task", Workload::Fresh, 1, 1).headline(),
+    Row::new("uncontended, 64 tasks", Workload::Fresh, 1, 64).headline(),
+    Row::new("uncontended, 256 tasks", Workload::Fresh, 1, 256).headline(),
     Row::new("uncontended, 64 tasks, 1 ms RTT", Workload::Fresh, 1, 64).on(Target::DistantServer),
     Row::new("dropped guard, 1 task", Workload::Dropped, 1, 1),
     Row::new("dropped guard, 256 tasks", Workload::Dropped, 1, 256),
@@ -32,9 +34,9 @@ pub const ROWS: [Row; 19] = [
     Row::new("one lock, 4 x 32", Workload::Hot, 4, 128),
     Row::new("one lock through `with`, 4 x 32", Workload::With, 4, 128),
     Row::new("one lock, 4 x 32, 1 ms RTT", Workload::Hot, 4, 128).on(Target::DistantServer),
-    Row::new("one lock, 4 x 32, 1 ms of work", Workload::Work, 4, 128),
+    Row::new("one lock, 4 x 32, 1 ms of work", Workload::Work, 4, 128).headline(),
     Row::new("fair lock, 4 x 32", Workload::Fair, 4, 128),
-    Row::new("fair lock, 16 x 1", Workload::Fair, 16, 16),
+    Row::new("fair lock, 16 x 1", Workload::Fair, 16, 16).headline(),
     Row::new("16 permits, 4 x 16", Workload::Permits, 4, 64),
     Row::new("one read lock, 64 tasks", Workload::Read, 1, 64),
     Row::new("95% reads, 1,000 names, 4 x 16", Workload::Mixed, 4, 64),
@@ -79,11 +81,24 @@ impl Row {
             clients,
             tasks,
             target: Target::Server,
+            is_headline: false,
         }
     }
 
     const fn on(self, target: Target) -> Self {
         Self { target, ..self }
+    }
+
+    const fn headline(self) -> Self {
+        Self {
+            is_headline: true,
+            ..self
+        }
+    }
+
+    /// Returns the number of rounds in each run.
+    pub fn rounds(&self) -> usize {
+        if self.is_headline { 3 } else { 1 }
     }
 
     pub fn is_latency(&self) -> bool {

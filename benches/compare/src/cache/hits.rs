@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use lockwright::{Client, LockError};
 use tokio::runtime::Handle;
 
+use super::ROUNDS;
+use crate::Result;
 use crate::workload::median;
-use crate::{ROUNDS, Result};
 
 const KEYS: usize = 1000;
 const BATCH: u32 = 1000;
