@@ -428,6 +428,10 @@ fn zookeeper(dir: &Path, port: u16, peers: &[u16]) -> Command {
     }
     std::fs::write(dir.join("settings"), settings).expect("write the configuration");
     let mut command = Command::new("java");
+    if cfg!(debug_assertions) {
+        // These settings use less CPU time in a short run. Benchmarks keep the defaults.
+        command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+    }
     command.args(["-cp", ZOOKEEPER_CLASS_PATH]);
     command.args([
         "-Xmx256m",
