@@ -21,6 +21,16 @@ macro_rules! on_backends {
         let server = crate::support::server::Server::start();
         run(&server.url()).await
     }};
+    (@run redis_tls) => {{
+        use crate::support::{server, tls};
+        let (authority, port) = (tls::CertificateAuthority::new(), server::free_port());
+        let arguments = tls::server_arguments(&authority, port, "server");
+        let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
+        let _server = server::Server::start_with(&arguments);
+        let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"]
+            .map(|name| authority.path(name).display().to_string());
+        run(&format!("rediss://127.0.0.1:{port}?ca={ca}&cert={cert}&key={key}")).await
+    }};
     (@run redis_cluster) => {{
         let cluster = crate::support::cluster::Cluster::start(3, 0).await;
         run(&cluster.url()).await

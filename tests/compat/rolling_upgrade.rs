@@ -135,6 +135,7 @@ mod with_76073e4 {
     both_directions!(since_a7b18e9, r76073e4, "scenarios_a7b18e9.rs");
     on_backends!(
         redis,
+        redis_tls,
         redis_cluster,
         redisson,
         redisson_cluster,
