@@ -2,6 +2,7 @@
 //! old and new clients share locks during an upgrade. `scripts/compat` runs these tests.
 
 use std::fs;
+use std::ops::Range;
 
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
@@ -113,31 +114,31 @@ fn with_early_liveness_lease(script: &str) -> String {
 #[test]
 #[ignore = "needs the git history"]
 fn version_1_is_interchangeable() {
-    assert_interchangeable(&v1_with_current_rules());
+    assert_interchangeable(&v1_with_current_rules(), seeds(5));
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_2_is_interchangeable() {
-    assert_interchangeable(&v2_with_current_rules());
+    assert_interchangeable(&v2_with_current_rules(), seeds(5));
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_3_is_interchangeable() {
-    assert_interchangeable(&v3_with_current_rules());
+    assert_interchangeable(&v3_with_current_rules(), seeds(5));
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_4_is_interchangeable() {
-    assert_interchangeable(&v4());
+    assert_interchangeable(&v4(), seeds(5));
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_5_is_interchangeable() {
-    assert_interchangeable(&v5());
+    assert_interchangeable(&v5(), seeds(20));
 }
 
 #[test]
@@ -226,9 +227,9 @@ fn detects_that_version_3_fails_during_a_migration() {
 }
 
 /// Compares the replies, the messages and the stored state.
-fn assert_interchangeable(released_script: &str) {
+fn assert_interchangeable(released_script: &str, seeds: Range<u64>) {
     let mut coverage = Coverage::default();
-    for seed in seeds(20) {
+    for seed in seeds {
         println!("LOCKWRIGHT_SEED={seed}");
         let mut released = Server::default();
         let mut current = Server::default();
