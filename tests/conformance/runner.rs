@@ -2,6 +2,7 @@
 
 use std::sync::{Mutex, Weak};
 
+use futures_util::future::LocalBoxFuture;
 use lockwright::{ConnectError, LockError, block_on};
 use tokio::runtime::Builder;
 
@@ -54,6 +55,9 @@ pub enum Feature {
     Transfer,
 }
 
+/// The future is boxed so that the runner and the runtime are compiled once, not for each case.
+type Case = fn(&Backend) -> LocalBoxFuture<'_, Result>;
+
 /// Runs cases on one backend.
 pub struct Runner {
     setup: Setup,
@@ -75,12 +79,7 @@ impl Runner {
     }
 
     /// Runs one case on a new runtime. `name` serves as a namespace, so it must be unique.
-    pub fn run(
-        &self,
-        name: &str,
-        needs: &[Feature],
-        case: impl AsyncFnOnce(&Backend) -> Result,
-    ) -> Result {
+    pub fn run(&self, name: &str, needs: &[Feature], case: Case) -> Result {
         let backend = match self.setup {
             Setup::Memory => Backend::memory(),
             Setup::Redis => Backend::redis(),
@@ -143,7 +142,7 @@ macro_rules! case_tests {
             #[$attribute]
             fn $case() -> crate::Result {
                 let needs = [$(crate::runner::Feature::$need $(, crate::runner::Feature::$more)*)?];
-                super::RUNNER.run(stringify!($case), &needs, crate::$module::$case)
+                super::RUNNER.run(stringify!($case), &needs, |backend| Box::pin(crate::$module::$case(backend)))
             })*
         })*
     };
