@@ -2,13 +2,17 @@
 //! old and new clients share locks during an upgrade. `scripts/compat` runs these tests.
 
 use std::fs;
-use std::ops::Range;
 
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
 use crate::workload::{self, Coverage, canonical};
 use crate::{crowds, partial_writes, readers, reply_types};
+
+/// The default sample for the latest release, from which most upgrades start.
+const LATEST_HISTORIES: u64 = 20;
+/// The default sample for each older release.
+const OLDER_HISTORIES: u64 = 5;
 
 /// Reads a file that `scripts/extract-release` has taken from the git history.
 fn released_file(path: &str) -> String {
@@ -114,31 +118,31 @@ fn with_early_liveness_lease(script: &str) -> String {
 #[test]
 #[ignore = "needs the git history"]
 fn version_1_is_interchangeable() {
-    assert_interchangeable(&v1_with_current_rules(), seeds(5));
+    assert_interchangeable(&v1_with_current_rules(), OLDER_HISTORIES);
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_2_is_interchangeable() {
-    assert_interchangeable(&v2_with_current_rules(), seeds(5));
+    assert_interchangeable(&v2_with_current_rules(), OLDER_HISTORIES);
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_3_is_interchangeable() {
-    assert_interchangeable(&v3_with_current_rules(), seeds(5));
+    assert_interchangeable(&v3_with_current_rules(), OLDER_HISTORIES);
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_4_is_interchangeable() {
-    assert_interchangeable(&v4(), seeds(5));
+    assert_interchangeable(&v4(), OLDER_HISTORIES);
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_5_is_interchangeable() {
-    assert_interchangeable(&v5(), seeds(20));
+    assert_interchangeable(&v5(), LATEST_HISTORIES);
 }
 
 #[test]
@@ -227,9 +231,9 @@ fn detects_that_version_3_fails_during_a_migration() {
 }
 
 /// Compares the replies, the messages and the stored state.
-fn assert_interchangeable(released_script: &str, seeds: Range<u64>) {
+fn assert_interchangeable(released_script: &str, histories: u64) {
     let mut coverage = Coverage::default();
-    for seed in seeds {
+    for seed in seeds(histories) {
         println!("LOCKWRIGHT_SEED={seed}");
         let mut released = Server::default();
         let mut current = Server::default();
