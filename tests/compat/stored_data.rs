@@ -141,6 +141,7 @@ mod of_e20b9cf {
 }
 
 /// Defines the tests for a release that also stores slot records, pauses and labels.
+#[cfg(feature = "older-releases")]
 macro_rules! with_job_data {
     ($name:ident, $release:ident) => {
         mod $name {
@@ -189,9 +190,12 @@ macro_rules! with_job_data {
     };
 }
 
+#[cfg(feature = "older-releases")]
 with_job_data!(of_ada51ee, ada51ee);
+#[cfg(feature = "older-releases")]
 with_job_data!(of_a7b18e9, a7b18e9);
 
+#[cfg(feature = "older-releases")]
 async fn pause_can_be_ended(client: &Client) -> Result<()> {
     let pool = client.semaphore("paused", 2);
     assert_eq!(pool.size().await?, 0);
