@@ -3,7 +3,7 @@
 //!
 //! Waiters are woken through pub/sub, a watchdog renews each lease, and every grant carries a
 //! fencing token. It also runs on PostgreSQL, MySQL, etcd and ZooKeeper, and in memory for tests.
-//! Some backends lack some features, which `docs/choosing.md` lists.
+//! Some backends lack some features, which `docs/locks.md` lists.
 //!
 //! # Getting started
 //!
@@ -123,12 +123,12 @@ mod manual {
     struct Caching;
     #[doc = include_str!("../docs/configuration.md")]
     struct Configuration;
-    #[doc = include_str!("../docs/coordination.md")]
-    struct Coordination;
     #[doc = include_str!("../docs/errors.md")]
     struct Errors;
     #[doc = include_str!("../docs/job-runners.md")]
     struct JobRunners;
+    #[doc = include_str!("../docs/locks.md")]
+    struct Locks;
     #[doc = include_str!("../docs/migrating.md")]
     struct Migrating;
     #[cfg(feature = "prometheus")]
