@@ -94,6 +94,46 @@ impl Connect {
         self
     }
 
+    /// Returns the client at once, and connects in the background, so that a service can start
+    /// while its backend is down.
+    ///
+    /// Until the client has connected, it behaves as in any outage: requests are retried, and fail
+    /// with [`LockError::Unavailable`](crate::LockError::Unavailable), or with
+    /// [`LockError::Refused`](crate::LockError::Refused) while the server rejects the client. It
+    /// never stops trying. [`Client::ping`] tells whether it is ready.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ConnectError::Invalid`] if the URL or an option is invalid, or outside a tokio
+    /// runtime, and [`ConnectError::Refused`] if the backend does not support an option.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = lockwright::Client::connect("memory://").lazy()?; // or redis://127.0.0.1
+    /// client.lock("order:42").await?.unlock().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "connect_lazy")]
+    pub fn lazy(self) -> Result<Client, ConnectError> {
+        let (required, settings) = (self.required_feature(), self.options.resolve()?);
+        let client = open(&settings, self.idle_policy, required)?;
+        handshake_in_background(client.session(), settings.server(), required);
+        Ok(client)
+    }
+
+    /// Sets how long connecting, and each later request, is retried while the backend does not
+    /// respond.
+    ///
+    /// This does not limit the wait for a contended lock. The default is 10 seconds.
+    pub fn unavailable_after(mut self, limit: Duration) -> Self {
+        self.options.unavailable_after = Some(limit.into());
+        self
+    }
+
     /// Sets a provider for a rotating password, such as a Vault secret.
     ///
     /// The provider overrides the URL's password. It is called for each new connection and must not
@@ -178,15 +218,6 @@ impl Connect {
         self
     }
 
-    /// Sets how long connecting, and each later request, is retried while the backend does not
-    /// respond.
-    ///
-    /// This does not limit the wait for a contended lock. The default is 10 seconds.
-    pub fn unavailable_after(mut self, limit: Duration) -> Self {
-        self.options.unavailable_after = Some(limit.into());
-        self
-    }
-
     /// Sets how many Redis replicas must acknowledge a grant or a fenced write. The default is 0.
     ///
     /// A lock then survives a failover to one of those replicas. This uses `WAIT` and is not
@@ -255,37 +286,6 @@ impl Connect {
     pub fn keep_free(mut self) -> Self {
         self.idle_policy = IdlePolicy::Retain;
         self
-    }
-
-    /// Returns the client at once, and connects in the background, so that a service can start
-    /// while its backend is down.
-    ///
-    /// Until the client has connected, it behaves as in any outage: requests are retried, and fail
-    /// with [`LockError::Unavailable`](crate::LockError::Unavailable), or with
-    /// [`LockError::Refused`](crate::LockError::Refused) while the server rejects the client. It
-    /// never stops trying. [`Client::ping`] tells whether it is ready.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`ConnectError::Invalid`] if the URL or an option is invalid, or outside a tokio
-    /// runtime, and [`ConnectError::Refused`] if the backend does not support an option.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let client = lockwright::Client::connect("memory://").lazy()?; // or redis://127.0.0.1
-    /// client.lock("order:42").await?.unlock().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[doc(alias = "connect_lazy")]
-    pub fn lazy(self) -> Result<Client, ConnectError> {
-        let (required, settings) = (self.required_feature(), self.options.resolve()?);
-        let client = open(&settings, self.idle_policy, required)?;
-        handshake_in_background(client.session(), settings.server(), required);
-        Ok(client)
     }
 
     /// Observes every handoff in the namespace and reports how long the new holder waited. Used by

@@ -179,6 +179,43 @@ impl Client {
         Fenced::new(self.session().clone(), name.into())
     }
 
+    /// Releases all locks, except those left by [`keep_for`](crate::Guard::keep_for) or
+    /// [`detach`](crate::Guard::detach), and closes the client and its clones.
+    ///
+    /// Acquires fail with [`LockError::Closed`] from now on. The running work of
+    /// [`Lock::call_to_completion`] is exempt, and has
+    /// [`unavailable_after`](Connect::unavailable_after) to finish. All other guards are then lost,
+    /// so finish their work first. Their releases can take as long again, but are given up after 5 s
+    /// without a reply. Afterwards, the client has no task or connection left.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the releases continue even if it is dropped.
+    pub async fn close(&self) {
+        self.session().close().await;
+    }
+
+    /// Checks that the backend executes lock requests, and returns the round-trip time.
+    ///
+    /// This is meant for health checks: it sends one request, does not retry, and returns within two
+    /// seconds. On Redlock it needs a majority, and on Redis Cluster it reaches one shard.
+    ///
+    /// # Errors
+    ///
+    /// As for [`inspect`](Self::inspect).
+    pub async fn ping(&self) -> Result<Duration, LockError> {
+        self.session().ensure_open()?;
+        let started = Instant::now();
+        with_timers(pin!(async {
+            timeout(PING_TIMEOUT, self.session().link.check_ready()).await
+        }))
+        .await
+        .map_err(|_| {
+            LockError::Unavailable(format!("no reply to a ping within {PING_TIMEOUT:?}"))
+        })??;
+        Ok(started.elapsed())
+    }
+
     /// Resumes a lock that [`Guard::detach`] left held, with the same fencing token. To release a
     /// detached lock, resume it and [`unlock`](Guard::unlock) the guard.
     ///
@@ -247,27 +284,6 @@ impl Client {
         Ok(())
     }
 
-    /// Checks that the backend executes lock requests, and returns the round-trip time.
-    ///
-    /// This is meant for health checks: it sends one request, does not retry, and returns within two
-    /// seconds. On Redlock it needs a majority, and on Redis Cluster it reaches one shard.
-    ///
-    /// # Errors
-    ///
-    /// As for [`inspect`](Self::inspect).
-    pub async fn ping(&self) -> Result<Duration, LockError> {
-        self.session().ensure_open()?;
-        let started = Instant::now();
-        with_timers(pin!(async {
-            timeout(PING_TIMEOUT, self.session().link.check_ready()).await
-        }))
-        .await
-        .map_err(|_| {
-            LockError::Unavailable(format!("no reply to a ping within {PING_TIMEOUT:?}"))
-        })??;
-        Ok(started.elapsed())
-    }
-
     /// Returns each server's address and diagnostics, for `lockwright doctor`.
     #[doc(hidden)]
     pub async fn info(&self) -> Result<Vec<(String, Result<String, LockError>)>, LockError> {
@@ -276,22 +292,6 @@ impl Client {
             .into_iter()
             .map(|server| (server.address, server.report.map_err(LockError::from)))
             .collect())
-    }
-
-    /// Releases all locks, except those left by [`keep_for`](crate::Guard::keep_for) or
-    /// [`detach`](crate::Guard::detach), and closes the client and its clones.
-    ///
-    /// Acquires fail with [`LockError::Closed`] from now on. The running work of
-    /// [`Lock::call_to_completion`] is exempt, and has
-    /// [`unavailable_after`](Connect::unavailable_after) to finish. All other guards are then lost,
-    /// so finish their work first. Their releases can take as long again, but are given up after 5 s
-    /// without a reply. Afterwards, the client has no task or connection left.
-    ///
-    /// # Cancel safety
-    ///
-    /// Once the future has been polled, the releases continue even if it is dropped.
-    pub async fn close(&self) {
-        self.session().close().await;
     }
 
     fn single(&self, kind: Kind, name: impl Into<String>) -> Lock {

@@ -9,7 +9,6 @@ use super::scoped::Scope;
 use crate::engine::Frames;
 use crate::error::{LockError, WithError};
 use crate::protocol::{TicketId, TicketInfo};
-use crate::runtime::block_on;
 use crate::telemetry::SkipLog;
 
 impl Lock {
@@ -164,57 +163,6 @@ impl Lock {
             let run = scope.run(work);
             flatten(run.await, &name).map(Some)
         }
-    }
-
-    /// Like [`call`](Lock::call), for synchronous code. `work` runs on the calling thread, so it
-    /// can borrow, and re-enters the lock through this method or [`block_on`].
-    ///
-    /// Blocking work cannot be interrupted when the lock is lost, so it should check
-    /// [`Held::is_held`] or use the fencing token.
-    ///
-    /// # Work stealing
-    ///
-    /// Everything that runs on this thread during `work` counts as a callee. A thread of a
-    /// work-stealing pool, such as rayon's, runs unrelated jobs while it waits for a parallel step,
-    /// and **those jobs re-enter the lock**. Run such a step in the
-    /// [`sync_scope`](crate::CallPath::sync_scope) of [`CallPath::empty`](crate::CallPath::empty).
-    /// A stolen job then waits for the lock, which its own thread holds, so give the lock a
-    /// [`timeout`](Lock::timeout). It is better still to take locks only outside the pool.
-    ///
-    /// # Errors
-    ///
-    /// As for [`call`](Lock::call).
-    ///
-    /// # Panics
-    ///
-    /// Panics if called from an async context. Use [`Guard::with_blocking`] there.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use lockwright::{Client, Lock, LockError, block_on};
-    ///
-    /// fn sum(ledger: &Lock, entries: &[u32]) -> Result<u32, LockError> {
-    ///     ledger.blocking_call(|_| match entries {
-    ///         [] => Ok(0),
-    ///         [first, rest @ ..] => Ok(first + sum(ledger, rest)?),
-    ///     })
-    /// }
-    ///
-    /// let client = block_on(Client::connect("memory://"))?;
-    /// assert_eq!(sum(&client.lock("ledger"), &[1, 2, 3])?, 6);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[doc(alias = "blocking_with", alias = "blocking_lock")]
-    pub fn blocking_call<T, E>(&self, work: impl FnOnce(Held) -> Result<T, E>) -> Result<T, E>
-    where
-        E: From<LockError>,
-    {
-        let guard = block_on(self.lock()).map_err(|error| self.explain(error))?;
-        let (name, session) = (guard.shared_name(), guard.session());
-        let _standby = session.standby.start(session);
-        let finish = Scope::new(guard, Frames::current()).run_blocking(work);
-        flatten(block_on(finish), &name)
     }
 
     /// Looks up the holders in the background, so that a skip takes no longer.

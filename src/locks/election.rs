@@ -74,14 +74,6 @@ impl Election {
         }
     }
 
-    /// Sets the leader's lease, which bounds how long a crashed leader goes unreplaced. See
-    /// [`Lock::lease`].
-    #[must_use]
-    pub fn lease(mut self, length: Duration) -> Self {
-        self.lock = self.lock.lease(length);
-        self
-    }
-
     /// Waits to become the leader, then announces `value`. Candidates win in FIFO order.
     ///
     /// Leadership lasts until the guard is released or lost. A candidate that loses the lock
@@ -181,6 +173,14 @@ impl Election {
             }
             with_timers(pin!(async { sleep(WATCH_INTERVAL).await })).await;
         }
+    }
+
+    /// Sets the leader's lease, which bounds how long a crashed leader goes unreplaced. See
+    /// [`Lock::lease`].
+    #[must_use]
+    pub fn lease(mut self, length: Duration) -> Self {
+        self.lock = self.lock.lease(length);
+        self
     }
 
     async fn read_announcement(&self) -> Result<Option<Announcement>, LockError> {

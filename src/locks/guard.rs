@@ -61,6 +61,243 @@ impl Guard {
         }
     }
 
+    /// Releases the lock and waits until it is available to the next holder.
+    ///
+    /// If the backend is unresponsive or refuses the release, this returns after at most
+    /// [`unavailable_after`](crate::Connect::unavailable_after). The client logs a warning, and
+    /// retries in the background. With [`fail_fast`](crate::Lock::fail_fast), it does not wait for a
+    /// server that is known to be unreachable.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Lost`] if the lock was lost before this call. A local handoff sends no request, so
+    /// a loss that only the backend knows of is reported to a later task instead.
+    ///
+    /// If your error type only has `#[from] LockError`, add `.map_err(LockError::from)` before `?`.
+    ///
+    /// # Cancel safety
+    ///
+    /// The lock is released even if the future is dropped, but not while it is kept unpolled.
+    pub async fn unlock(mut self) -> Result<(), Lost> {
+        if self.fails_fast {
+            return self.end_failing_fast().await;
+        }
+        let wait = match self.end()? {
+            Some(release) => release.wait(),
+            None => return Ok(()),
+        };
+        with_timers(pin!(wait)).await
+    }
+
+    /// Returns what is left to wait for. The guard must then be dropped.
+    pub(super) fn end(&mut self) -> Result<Option<Release>, Lost> {
+        if self.parts.len() > 1 {
+            return Ok(Some(Release::Parts(self.parts.drain(..).collect())));
+        }
+        self.parts.pop().map_or(Ok(None), GuardPart::end)
+    }
+
+    /// Returns the fencing token, which increases with each exclusive holder of the lock.
+    ///
+    /// A resource that records the largest token it has seen can reject writes from a holder whose
+    /// lease has expired:
+    ///
+    /// ```sql
+    /// ALTER TABLE document ADD token BIGINT NOT NULL DEFAULT 0;
+    /// UPDATE document SET body = $1, token = $2 WHERE id = 42 AND token <= $2;
+    /// ```
+    ///
+    /// A multi-lock's token is the largest of its names. Concurrent readers and semaphore holders
+    /// may share a token.
+    ///
+    /// When a nested `lock_all` in this client re-enters the lock, this token rises to match it, so
+    /// read the token for each write, or use [`token_of`](Self::token_of) throughout.
+    pub fn token(&self) -> i64 {
+        self.status().token()
+    }
+
+    /// Returns the fencing token of one name, or `None` if the guard does not hold that name.
+    ///
+    /// It never changes, and every re-entry in this client reports the same one. Do not mix it
+    /// with a multi-lock's [`token`](Self::token) on one resource.
+    pub fn token_of(&self, name: &str) -> Option<i64> {
+        self.status().token_of(name)
+    }
+
+    /// Returns a SQL statement that ties a PostgreSQL transaction to this lock.
+    ///
+    /// Execute it with any driver, in the database that stores the locks. If the lock was lost, it
+    /// aborts the transaction with SQLSTATE `LW001`. Otherwise the lock is not granted again until
+    /// the transaction ends, even if the lease expires.
+    ///
+    /// It is safe anywhere before the commit. Run it first, so that a stale holder fails before it
+    /// does any work.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Refused`] on other backends.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # struct Transaction;
+    /// # impl Transaction { async fn execute(&self, _: &str) {} async fn commit(self) {} }
+    /// # async fn pay(guard: lockwright::Guard, transaction: Transaction) -> Result<(), Box<dyn std::error::Error>> {
+    /// transaction.execute(&guard.fence()?).await;
+    /// transaction.execute("UPDATE account SET balance = balance - 80 WHERE id = 7").await;
+    /// transaction.commit().await;
+    /// guard.unlock().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn fence(&self) -> Result<String, LockError> {
+        self.status().fence(self.session())
+    }
+
+    /// Completes when the lock is lost. An expiring lease is reported before the backend can grant
+    /// the lock to another holder.
+    ///
+    /// The future does not borrow the guard, and is meaningless once the lock has been released.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// # async fn work() {}
+    /// let guard = client.lock("order:42").await?;
+    /// tokio::select! {
+    ///     () = guard.lost() => println!("lost the lock"),
+    ///     () = work() => println!("done"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
+        let views = self.status().views().to_vec();
+        async move { status::lost(&views).await }
+    }
+
+    /// Returns whether the lease is still valid. Sends no request.
+    pub fn is_held(&self) -> bool {
+        self.status().is_held()
+    }
+
+    /// Returns why the lock was lost, or `None` while it is held.
+    pub fn loss_reason(&self) -> Option<LossReason> {
+        (!self.is_held()).then(|| self.status().loss_reason())
+    }
+
+    /// Returns how long the lock stays held without another renewal.
+    pub fn remaining(&self) -> Duration {
+        self.status().remaining()
+    }
+
+    /// Returns the lock's name: for `lock_any` the one that was acquired, and for `lock_all` a
+    /// comma-separated list for display.
+    pub fn name(&self) -> &str {
+        self.status().name()
+    }
+
+    /// Leaves the lock held for `time`, even if this process exits.
+    ///
+    /// A `time` above 24 hours is clamped to that, with a warning in the log.
+    ///
+    /// # Errors
+    ///
+    /// * [`LockError::Lost`] if the lock was already lost.
+    /// * [`LockError::Refused`] on ZooKeeper, where no lock outlives its session, and on etcd for
+    ///   a shared read lock while a writer is waiting. The lock is released.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future releases the lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// # async fn send_report() {}
+    /// if let Some(guard) = client.lock("nightly-report").try_lock().await? {
+    ///     send_report().await;
+    ///     // A host whose cron job starts late must not send it again.
+    ///     guard.keep_for(Duration::from_secs(6 * 3600)).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn keep_for(mut self, time: Duration) -> Result<(), LockError> {
+        self.keep(time).await
+    }
+
+    /// The guard must then be dropped.
+    pub(super) async fn keep(&mut self, time: Duration) -> Result<(), LockError> {
+        self.ensure_can_keep(time)?;
+        let keep = join_all(self.parts.drain(..).map(|part| part.keep(time)));
+        let kept = with_timers(pin!(keep)).await;
+        commit_kept(kept.into_iter().filter_map(Result::transpose)).map(drop)
+    }
+
+    pub(super) fn ensure_can_keep(&self, time: Duration) -> Result<(), LockError> {
+        if !self.is_held() {
+            return Err(LockError::Lost);
+        }
+        self.session().capabilities().require(Feature::KeptHolds)?;
+        if time > MAX_LEASE {
+            telemetry::keep_for_clamped(self.name(), time);
+        }
+        Ok(())
+    }
+
+    /// Atomically turns a write lock into a read lock: no writer can acquire it in between.
+    ///
+    /// The guard keeps its token and any `max_hold` deadline. Call [`lost`](Self::lost) again
+    /// afterwards. On a read lock this has no effect. Other clients can read once no guard of this
+    /// holder writes, so an enclosing call keeps its write lock.
+    ///
+    /// # Errors
+    ///
+    /// * [`LockError::Lost`] if the write lock was already lost.
+    /// * [`LockError::Refused`] if the guard is not from an [`RwLock`](crate::RwLock), and on etcd
+    ///   and ZooKeeper. The guard is unchanged.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the guard holds either the write lock or the read lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// let prices = client.rw_lock("prices");
+    /// let mut guard = prices.write().await?;
+    /// guard.downgrade().await?;
+    /// assert!(prices.read().try_lock().await?.is_some());
+    /// assert!(prices.write().try_lock().await?.is_none());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn downgrade(&mut self) -> Result<(), LockError> {
+        if self.parts.len() > 1 || !self.parts[0].view().kind.is_read_write() {
+            return Err(LockError::Refused(format!(
+                "cannot downgrade {:?}: expected a guard from RwLock::write",
+                self.name()
+            )));
+        }
+        self.session().capabilities().require(Feature::RemoteReentry)?;
+        if !self.is_held() {
+            return Err(LockError::Lost);
+        }
+        self.make_reentrant();
+        self.parts[0].downgrade().await
+    }
+
     /// Runs a future that does not acquire this lock again, and then releases the lock. If the lock
     /// is lost first, `work` is cancelled.
     ///
@@ -162,243 +399,6 @@ impl Guard {
             entry.make_reentrant(part, token);
         }
         self.multi = MultiStatus::new(&self.parts, token);
-    }
-
-    /// Releases the lock and waits until it is available to the next holder.
-    ///
-    /// If the backend is unresponsive or refuses the release, this returns after at most
-    /// [`unavailable_after`](crate::Connect::unavailable_after). The client logs a warning, and
-    /// retries in the background. With [`fail_fast`](crate::Lock::fail_fast), it does not wait for a
-    /// server that is known to be unreachable.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Lost`] if the lock was lost before this call. A local handoff sends no request, so
-    /// a loss that only the backend knows of is reported to a later task instead.
-    ///
-    /// If your error type only has `#[from] LockError`, add `.map_err(LockError::from)` before `?`.
-    ///
-    /// # Cancel safety
-    ///
-    /// The lock is released even if the future is dropped, but not while it is kept unpolled.
-    pub async fn unlock(mut self) -> Result<(), Lost> {
-        if self.fails_fast {
-            return self.end_failing_fast().await;
-        }
-        let wait = match self.end()? {
-            Some(release) => release.wait(),
-            None => return Ok(()),
-        };
-        with_timers(pin!(wait)).await
-    }
-
-    /// Returns what is left to wait for. The guard must then be dropped.
-    pub(super) fn end(&mut self) -> Result<Option<Release>, Lost> {
-        if self.parts.len() > 1 {
-            return Ok(Some(Release::Parts(self.parts.drain(..).collect())));
-        }
-        self.parts.pop().map_or(Ok(None), GuardPart::end)
-    }
-
-    /// Atomically turns a write lock into a read lock: no writer can acquire it in between.
-    ///
-    /// The guard keeps its token and any `max_hold` deadline. Call [`lost`](Self::lost) again
-    /// afterwards. On a read lock this has no effect. Other clients can read once no guard of this
-    /// holder writes, so an enclosing call keeps its write lock.
-    ///
-    /// # Errors
-    ///
-    /// * [`LockError::Lost`] if the write lock was already lost.
-    /// * [`LockError::Refused`] if the guard is not from an [`RwLock`](crate::RwLock), and on etcd
-    ///   and ZooKeeper. The guard is unchanged.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the guard holds either the write lock or the read lock.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let prices = client.rw_lock("prices");
-    /// let mut guard = prices.write().await?;
-    /// guard.downgrade().await?;
-    /// assert!(prices.read().try_lock().await?.is_some());
-    /// assert!(prices.write().try_lock().await?.is_none());
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn downgrade(&mut self) -> Result<(), LockError> {
-        if self.parts.len() > 1 || !self.parts[0].view().kind.is_read_write() {
-            return Err(LockError::Refused(format!(
-                "cannot downgrade {:?}: expected a guard from RwLock::write",
-                self.name()
-            )));
-        }
-        self.session().capabilities().require(Feature::RemoteReentry)?;
-        if !self.is_held() {
-            return Err(LockError::Lost);
-        }
-        self.make_reentrant();
-        self.parts[0].downgrade().await
-    }
-
-    /// Leaves the lock held for `time`, even if this process exits.
-    ///
-    /// A `time` above 24 hours is clamped to that, with a warning in the log.
-    ///
-    /// # Errors
-    ///
-    /// * [`LockError::Lost`] if the lock was already lost.
-    /// * [`LockError::Refused`] on ZooKeeper, where no lock outlives its session, and on etcd for
-    ///   a shared read lock while a writer is waiting. The lock is released.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future releases the lock.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # async fn send_report() {}
-    /// if let Some(guard) = client.lock("nightly-report").try_lock().await? {
-    ///     send_report().await;
-    ///     // A host whose cron job starts late must not send it again.
-    ///     guard.keep_for(Duration::from_secs(6 * 3600)).await?;
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn keep_for(mut self, time: Duration) -> Result<(), LockError> {
-        self.keep(time).await
-    }
-
-    /// The guard must then be dropped.
-    pub(super) async fn keep(&mut self, time: Duration) -> Result<(), LockError> {
-        self.ensure_can_keep(time)?;
-        let keep = join_all(self.parts.drain(..).map(|part| part.keep(time)));
-        let kept = with_timers(pin!(keep)).await;
-        commit_kept(kept.into_iter().filter_map(Result::transpose)).map(drop)
-    }
-
-    pub(super) fn ensure_can_keep(&self, time: Duration) -> Result<(), LockError> {
-        if !self.is_held() {
-            return Err(LockError::Lost);
-        }
-        self.session().capabilities().require(Feature::KeptHolds)?;
-        if time > MAX_LEASE {
-            telemetry::keep_for_clamped(self.name(), time);
-        }
-        Ok(())
-    }
-
-    /// Completes when the lock is lost. An expiring lease is reported before the backend can grant
-    /// the lock to another holder.
-    ///
-    /// The future does not borrow the guard, and is meaningless once the lock has been released.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # async fn work() {}
-    /// let guard = client.lock("order:42").await?;
-    /// tokio::select! {
-    ///     () = guard.lost() => println!("lost the lock"),
-    ///     () = work() => println!("done"),
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
-        let views = self.status().views().to_vec();
-        async move { status::lost(&views).await }
-    }
-
-    /// Returns why the lock was lost, or `None` while it is held.
-    pub fn loss_reason(&self) -> Option<LossReason> {
-        (!self.is_held()).then(|| self.status().loss_reason())
-    }
-
-    /// Returns whether the lease is still valid. Sends no request.
-    pub fn is_held(&self) -> bool {
-        self.status().is_held()
-    }
-
-    /// Returns how long the lock stays held without another renewal.
-    pub fn remaining(&self) -> Duration {
-        self.status().remaining()
-    }
-
-    /// Returns the fencing token, which increases with each exclusive holder of the lock.
-    ///
-    /// A resource that records the largest token it has seen can reject writes from a holder whose
-    /// lease has expired:
-    ///
-    /// ```sql
-    /// ALTER TABLE document ADD token BIGINT NOT NULL DEFAULT 0;
-    /// UPDATE document SET body = $1, token = $2 WHERE id = 42 AND token <= $2;
-    /// ```
-    ///
-    /// A multi-lock's token is the largest of its names. Concurrent readers and semaphore holders
-    /// may share a token.
-    ///
-    /// When a nested `lock_all` in this client re-enters the lock, this token rises to match it, so
-    /// read the token for each write, or use [`token_of`](Self::token_of) throughout.
-    pub fn token(&self) -> i64 {
-        self.status().token()
-    }
-
-    /// Returns the fencing token of one name, or `None` if the guard does not hold that name.
-    ///
-    /// It never changes, and every re-entry in this client reports the same one. Do not mix it
-    /// with a multi-lock's [`token`](Self::token) on one resource.
-    pub fn token_of(&self, name: &str) -> Option<i64> {
-        self.status().token_of(name)
-    }
-
-    /// Returns a SQL statement that ties a PostgreSQL transaction to this lock.
-    ///
-    /// Execute it with any driver, in the database that stores the locks. If the lock was lost, it
-    /// aborts the transaction with SQLSTATE `LW001`. Otherwise the lock is not granted again until
-    /// the transaction ends, even if the lease expires.
-    ///
-    /// It is safe anywhere before the commit. Run it first, so that a stale holder fails before it
-    /// does any work.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`LockError::Refused`] on other backends.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # struct Transaction;
-    /// # impl Transaction { async fn execute(&self, _: &str) {} async fn commit(self) {} }
-    /// # async fn pay(guard: lockwright::Guard, transaction: Transaction) -> Result<(), Box<dyn std::error::Error>> {
-    /// transaction.execute(&guard.fence()?).await;
-    /// transaction.execute("UPDATE account SET balance = balance - 80 WHERE id = 7").await;
-    /// transaction.commit().await;
-    /// guard.unlock().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn fence(&self) -> Result<String, LockError> {
-        self.status().fence(self.session())
-    }
-
-    /// Returns the lock's name: for `lock_any` the one that was acquired, and for `lock_all` a
-    /// comma-separated list for display.
-    pub fn name(&self) -> &str {
-        self.status().name()
     }
 
     /// Transfers a dedicated read lock to a cache, or releases it if a writer is already waiting.

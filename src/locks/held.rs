@@ -86,23 +86,15 @@ impl Held {
         self.status().token_of(name)
     }
 
-    /// Returns the lock's name. See [`Guard::name`].
-    pub fn name(&self) -> &str {
-        self.status().name()
-    }
-
-    /// Returns whether the lease is still valid. Blocking work should check this regularly.
-    pub fn is_held(&self) -> bool {
-        !self.is_finished() && self.status().is_held()
-    }
-
-    /// Returns how long the lock stays held without another renewal.
-    pub fn remaining(&self) -> Duration {
-        if self.is_finished() {
-            Duration::ZERO
-        } else {
-            self.status().remaining()
-        }
+    /// Returns a SQL statement that ties a transaction to this lock. See [`Guard::fence`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Refused`] unless the backend is PostgreSQL, and [`LockError::Lost`]
+    /// once the work has ended.
+    pub fn fence(&self) -> Result<String, LockError> {
+        let statement = self.status().fence(self.session())?;
+        self.ensure_running().map(|()| statement)
     }
 
     /// Completes when the lock is lost or the work has ended. Use it to stop spawned tasks, which
@@ -120,15 +112,23 @@ impl Held {
         }
     }
 
-    /// Returns a SQL statement that ties a transaction to this lock. See [`Guard::fence`].
-    ///
-    /// # Errors
-    ///
-    /// Returns [`LockError::Refused`] unless the backend is PostgreSQL, and [`LockError::Lost`]
-    /// once the work has ended.
-    pub fn fence(&self) -> Result<String, LockError> {
-        let statement = self.status().fence(self.session())?;
-        self.ensure_running().map(|()| statement)
+    /// Returns whether the lease is still valid. Blocking work should check this regularly.
+    pub fn is_held(&self) -> bool {
+        !self.is_finished() && self.status().is_held()
+    }
+
+    /// Returns how long the lock stays held without another renewal.
+    pub fn remaining(&self) -> Duration {
+        if self.is_finished() {
+            Duration::ZERO
+        } else {
+            self.status().remaining()
+        }
+    }
+
+    /// Returns the lock's name. See [`Guard::name`].
+    pub fn name(&self) -> &str {
+        self.status().name()
     }
 
     /// Keeps the lock for `time` after the work returns, instead of releasing it. See

@@ -7,6 +7,66 @@ use super::lock::{Lock, MAX_WAIT};
 use crate::protocol::{Kind, MAX_LABEL_BYTES};
 
 impl Lock {
+    /// Limits the wait for the lock. A `limit` of zero makes a single attempt.
+    ///
+    /// Acquiring then fails with [`LockError::TimedOut`](crate::LockError::TimedOut), or returns `Ok(None)` from the methods
+    /// that start with `try_`. To limit how long the lock is held, use [`max_hold`](Lock::max_hold).
+    ///
+    /// The limit covers every request before the work starts. If the server hangs, the call returns
+    /// within 4 s after the limit, usually with [`LockError::Unavailable`](crate::LockError::Unavailable).
+    /// A server that is still replying to this client's earlier requests is waited for.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use lockwright::LockError;
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// let report = client.lock("report").timeout(Duration::from_millis(100));
+    /// let _busy = report.lock().await?;
+    /// assert!(matches!(report.await, Err(LockError::TimedOut { .. })));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.timeout = limit.min(MAX_WAIT);
+        self
+    }
+
+    /// Limits how long the lock is held: the guard is lost `limit` after it was acquired.
+    ///
+    /// Use this to keep a hung task from holding a lock indefinitely. It disables local handoff.
+    /// The re-entries within a [`call`](Lock::call) end together with it.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// let report = client.lock("report").max_hold(Duration::from_secs(3600));
+    /// let hung_work = std::future::pending::<()>();
+    /// assert!(report.await?.run(hung_work).await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn max_hold(mut self, limit: Duration) -> Self {
+        self.options.max_hold = Some(limit);
+        self
+    }
+
+    /// Overrides the client's [lease](crate::Connect::lease) for this lock.
+    ///
+    /// The lease bounds how long a crashed holder blocks others, and how long an outage a live
+    /// holder survives. A re-entry keeps the outer lease. Acquiring fails with
+    /// [`LockError::Refused`](crate::LockError::Refused) outside 1 s to 24 h, and on Redlock, etcd and ZooKeeper.
+    pub fn lease(self, length: Duration) -> Self {
+        self.configure(|options| options.lease = Some(length))
+    }
+
     /// Makes this a fair lock: waiters acquire it in the order in which they reached the backend.
     ///
     /// Each task then has a queue position of its own, which it keeps during a short disconnect.
@@ -38,60 +98,6 @@ impl Lock {
         })
     }
 
-    /// Names the job that acquires the lock, for [`inspect`](crate::Client::inspect), the CLI and
-    /// the dashboard.
-    ///
-    /// A label is any text, and is truncated to 40 bytes. An empty label is none.
-    /// It is visible to everyone who can read the backend, and disables local handoff. A re-entry
-    /// within one client keeps the outer label.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let _guard = client.lock("printer").label("invoice 42").await?;
-    /// let locks = client.inspect("printer").await?;
-    /// assert_eq!(locks[0].holders[0].label.as_deref(), Some("invoice 42"));
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn label(self, label: impl AsRef<str>) -> Self {
-        let label = label.as_ref();
-        let longest_prefix = (1..=MAX_LABEL_BYTES).rev().find_map(|end| label.get(..end));
-        let label = longest_prefix.map(Arc::<str>::from);
-        self.configure(|options| options.tags.label = label.clone())
-    }
-
-    /// Limits the wait for the lock. A `limit` of zero makes a single attempt.
-    ///
-    /// Acquiring then fails with [`LockError::TimedOut`](crate::LockError::TimedOut), or returns `Ok(None)` from the methods
-    /// that start with `try_`. To limit how long the lock is held, use [`max_hold`](Lock::max_hold).
-    ///
-    /// The limit covers every request before the work starts. If the server hangs, the call returns
-    /// within 4 s after the limit, usually with [`LockError::Unavailable`](crate::LockError::Unavailable).
-    /// A server that is still replying to this client's earlier requests is waited for.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # use lockwright::LockError;
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let report = client.lock("report").timeout(Duration::from_millis(100));
-    /// let _busy = report.lock().await?;
-    /// assert!(matches!(report.await, Err(LockError::TimedOut { .. })));
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn timeout(mut self, limit: Duration) -> Self {
-        self.timeout = limit.min(MAX_WAIT);
-        self
-    }
-
     /// Sets how many permits of a [`semaphore`](crate::Client::semaphore) to acquire atomically.
     ///
     /// Smaller requests do not overtake a larger one in the queue. Acquiring fails with
@@ -117,36 +123,30 @@ impl Lock {
         self
     }
 
-    /// Overrides the client's [lease](crate::Connect::lease) for this lock.
+    /// Names the job that acquires the lock, for [`inspect`](crate::Client::inspect), the CLI and
+    /// the dashboard.
     ///
-    /// The lease bounds how long a crashed holder blocks others, and how long an outage a live
-    /// holder survives. A re-entry keeps the outer lease. Acquiring fails with
-    /// [`LockError::Refused`](crate::LockError::Refused) outside 1 s to 24 h, and on Redlock, etcd and ZooKeeper.
-    pub fn lease(self, length: Duration) -> Self {
-        self.configure(|options| options.lease = Some(length))
-    }
-
-    /// Limits how long the lock is held: the guard is lost `limit` after it was acquired.
-    ///
-    /// Use this to keep a hung task from holding a lock indefinitely. It disables local handoff.
-    /// The re-entries within a [`call`](Lock::call) end together with it.
+    /// A label is any text, and is truncated to 40 bytes. An empty label is none.
+    /// It is visible to everyone who can read the backend, and disables local handoff. A re-entry
+    /// within one client keeps the outer label.
     ///
     /// # Examples
     ///
     /// ```
-    /// # use std::time::Duration;
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let report = client.lock("report").max_hold(Duration::from_secs(3600));
-    /// let hung_work = std::future::pending::<()>();
-    /// assert!(report.await?.run(hung_work).await.is_err());
+    /// let _guard = client.lock("printer").label("invoice 42").await?;
+    /// let locks = client.inspect("printer").await?;
+    /// assert_eq!(locks[0].holders[0].label.as_deref(), Some("invoice 42"));
     /// # Ok(())
     /// # }
     /// ```
-    pub fn max_hold(mut self, limit: Duration) -> Self {
-        self.options.max_hold = Some(limit);
-        self
+    pub fn label(self, label: impl AsRef<str>) -> Self {
+        let label = label.as_ref();
+        let longest_prefix = (1..=MAX_LABEL_BYTES).rev().find_map(|end| label.get(..end));
+        let label = longest_prefix.map(Arc::<str>::from);
+        self.configure(|options| options.tags.label = label.clone())
     }
 
     /// Reports the number of waiters ahead in the queue, on joining it and then every few seconds.

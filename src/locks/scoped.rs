@@ -1,6 +1,5 @@
 //! Running work under a lock that its callees can re-enter: `with` and its variants.
 
-use std::panic;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use super::guard::Guard;
 use super::held::{FinishOnDrop, Held};
 use super::lock::Lock;
 use crate::engine::{Call, Frames, Release, Runner};
-use crate::error::{LockError, LossReason, Lost, WithError};
+use crate::error::{LockError, Lost, WithError};
 use crate::runtime::with_timers;
 
 /// A guard that its work can re-enter. The fields are dropped in this order.
@@ -121,76 +120,6 @@ impl Guard {
         let mut scope = Scope::new(self, Frames::current());
         let run = scope.run(work);
         run.await
-    }
-
-    /// Runs blocking or CPU-bound `work` on tokio's blocking pool, and then releases the lock.
-    /// Use this in async code, and [`Lock::blocking_call`] in synchronous code.
-    ///
-    /// While `work` runs, the client's leases are renewed even if every worker thread is blocked.
-    ///
-    /// Blocking work cannot be interrupted when the lock is lost, so it should check
-    /// [`Held::is_held`] or use the fencing token. It can re-enter the lock through
-    /// [`block_on`](crate::block_on).
-    ///
-    /// # Work stealing
-    ///
-    /// Everything that runs on the thread of `work` counts as a callee. If that thread takes jobs
-    /// from a work-stealing pool, as it does in a rayon pool built with `use_current_thread`,
-    /// **unrelated jobs re-enter the lock**. See
-    /// [`Lock::blocking_call`](crate::Lock::blocking_call) for the remedy.
-    ///
-    /// # Errors
-    ///
-    /// See [`WithError`].
-    ///
-    /// # Panics
-    ///
-    /// A panic in `work` releases the lock and resumes in the caller.
-    ///
-    /// # Cancel safety
-    ///
-    /// Once the future has been polled, dropping it has no effect: the lock stays held and renewed
-    /// until `work` returns, and [`Held::keep_for`] still applies. So do the locks of the enclosing
-    /// calls, which `work` may rely on. Each still ends at its `max_hold`.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # fn rebuild_index(_token: i64) {}
-    /// let guard = client.lock("index").await?;
-    /// guard.with_blocking(|held| rebuild_index(held.token())).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[doc(alias = "spawn_blocking")]
-    pub async fn with_blocking<T: Send + 'static>(
-        self,
-        work: impl FnOnce(Held) -> T + Send + 'static,
-    ) -> Result<T, WithError<T>> {
-        let runtime = self.session().tasks.runtime().clone();
-        let standby = self.session().standby.start(self.session());
-        // The closure owns the guards, so no cancellation can release a lock early.
-        let callers = Frames::current().pin();
-        let scope = Scope::new(self, callers.frames());
-        let blocking = runtime.spawn_blocking(move || {
-            let finish = scope.run_blocking(work);
-            drop((callers, standby));
-            tokio::spawn(finish)
-        });
-        let joined = match blocking.await {
-            Ok(finishing) => finishing.await,
-            Err(error) => Err(error),
-        };
-        joined.unwrap_or_else(|error| match error.try_into_panic() {
-            Ok(payload) => panic::resume_unwind(payload),
-            Err(_) => Err(WithError::Lost {
-                reason: LossReason::Closed,
-                output: None,
-            }),
-        })
     }
 }
 

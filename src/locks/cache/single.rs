@@ -56,42 +56,6 @@ impl<T> Cached<T> {
         }
     }
 
-    /// Sets the lease of the read lock, which bounds how long a crashed reader blocks writers. The
-    /// default is that of [`Cache::lease`](crate::Cache::lease).
-    #[must_use]
-    pub fn lease(mut self, length: Duration) -> Self {
-        self.options.lease = Some(length);
-        self
-    }
-
-    /// See [`Cache::max_age`](crate::Cache::max_age).
-    #[must_use]
-    pub fn max_age(mut self, age: Duration) -> Self {
-        self.options.max_age = Some(age);
-        self
-    }
-
-    /// See [`Cache::loaded_after`](crate::Cache::loaded_after).
-    #[must_use]
-    pub fn loaded_after(mut self, instant: impl Into<Instant>) -> Self {
-        self.options.require_load_after(instant.into(), self.core.locks.session());
-        self
-    }
-
-    /// See [`Cache::refresh_after`](crate::Cache::refresh_after).
-    #[must_use]
-    pub fn refresh_after(mut self, age: Duration) -> Self {
-        self.options.refresh_after = Some(age);
-        self
-    }
-
-    /// See [`Cache::read_through_after`](crate::Cache::read_through_after).
-    #[must_use]
-    pub fn read_through_after(mut self, limit: Duration) -> Self {
-        self.options.read_through_after = Some(limit);
-        self
-    }
-
     /// Returns the cached value, or acquires the read lock and calls `load`.
     ///
     /// # Errors
@@ -126,11 +90,6 @@ impl<T> Cached<T> {
         self.core.get(&self.options, KEY, load).await
     }
 
-    /// Removes the value from this cache and its clones. The result of a running load is not cached.
-    pub fn invalidate(&self) {
-        self.core.invalidate(KEY);
-    }
-
     /// Waits until the value may have changed since `seen` was loaded.
     ///
     /// No write is missed, but wakeups can be spurious: call this in a loop with [`get`](Self::get)
@@ -155,6 +114,47 @@ impl<T> Cached<T> {
             let invalidated = async { timeout(time_left, ticket.standing_lost()).await };
             let _ = with_timers(pin!(invalidated)).await;
         }
+    }
+
+    /// Removes the value from this cache and its clones. The result of a running load is not cached.
+    pub fn invalidate(&self) {
+        self.core.invalidate(KEY);
+    }
+
+    /// See [`Cache::max_age`](crate::Cache::max_age).
+    #[must_use]
+    pub fn max_age(mut self, age: Duration) -> Self {
+        self.options.max_age = Some(age);
+        self
+    }
+
+    /// See [`Cache::refresh_after`](crate::Cache::refresh_after).
+    #[must_use]
+    pub fn refresh_after(mut self, age: Duration) -> Self {
+        self.options.refresh_after = Some(age);
+        self
+    }
+
+    /// See [`Cache::read_through_after`](crate::Cache::read_through_after).
+    #[must_use]
+    pub fn read_through_after(mut self, limit: Duration) -> Self {
+        self.options.read_through_after = Some(limit);
+        self
+    }
+
+    /// Sets the lease of the read lock, which bounds how long a crashed reader blocks writers. The
+    /// default is that of [`Cache::lease`](crate::Cache::lease).
+    #[must_use]
+    pub fn lease(mut self, length: Duration) -> Self {
+        self.options.lease = Some(length);
+        self
+    }
+
+    /// See [`Cache::loaded_after`](crate::Cache::loaded_after).
+    #[must_use]
+    pub fn loaded_after(mut self, instant: impl Into<Instant>) -> Self {
+        self.options.require_load_after(instant.into(), self.core.locks.session());
+        self
     }
 
     fn read(&self) -> Lock {
