@@ -1,4 +1,4 @@
-//! Fenced values written by commit 3657dff, as described in `docs/upgrading.md`.
+//! Fenced values written by commit 3657dff, as described in `CHANGELOG.md`.
 
 use lockwright::{Client, LockError};
 
