@@ -7,27 +7,29 @@
 //!
 //! # Getting started
 //!
-//! Create one [`Client`] per process, name a [`Lock`], and [`call`](Lock::call) work under it. A
-//! [`Guard`] covers the rest, and [one table](Lock#running-work-under-a-lock) compares all the ways.
+//! Create one [`Client`] per process, name a [`Lock`], and run work under it. **Reads use
+//! [`call`](Lock::call). Writes use [`call_to_completion`](Lock::call_to_completion), and take all
+//! their locks first.**
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # async fn render_receipt() -> Result<(), lockwright::LockError> { Ok(()) }
-//! # async fn charge_card() -> Result<(), lockwright::LockError> { Ok(()) }
+//! # async fn main() -> anyhow::Result<()> {
+//! # async fn render_receipt() -> anyhow::Result<()> { Ok(()) }
+//! # async fn charge_card() -> anyhow::Result<()> { Ok(()) }
+//! # async fn select_price(_: u64) -> anyhow::Result<u32> { Ok(80) }
+//! # async fn update_price(_: u64, _: u32) -> anyhow::Result<()> { Ok(()) }
 //! let client = lockwright::Client::connect("memory://").await?; // or redis://127.0.0.1
 //!
-//! // Wait for the lock, run the work, and release. The work is cancelled if the lock is lost.
+//! // Wait for the lock, run the work, and release. A read is cancelled if the lock is lost.
 //! client.lock("order:42").call(|_| render_receipt()).await?;
 //!
-//! // Work that must not stop halfway is never cancelled once it has started.
+//! // A write runs to its end once it has started, even if its caller is dropped.
 //! client.lock("order:42").call_to_completion(|_| charge_card()).await?;
 //!
-//! // A lock that is already held is not an error: `try_lock` returns `None`.
-//! if let Some(guard) = client.lock("report").try_lock().await? {
-//!     println!("fencing token {}", guard.token());
-//!     guard.unlock().await?;
-//! }
+//! // A cache serves a value from memory until a writer, in any process, locks its key.
+//! let prices = client.cache::<u32>("prices", 10_000).keyed::<u64>();
+//! let price = prices.get_with(&7, || select_price(7)).await?;
+//! prices.write(&7).call_to_completion(|_| update_price(7, 95)).await?;
 //!
 //! // Release everything before exiting, so that other clients need not wait for a lease.
 //! client.close().await;
@@ -36,8 +38,8 @@
 //! ```
 //!
 //! [`Connect`] lists the URL schemes and options. Synchronous code can use [`block_on`]. The manual
-//! is part of the crate's source: start at `README.md`, and see `docs/guarantees.md` for the exact
-//! guarantees. `examples/README.md` lists the examples; start with `examples/tour.rs`.
+//! and the examples are part of the crate's source: start at `README.md`, and for a request handler
+//! continue with `docs/web-services.md`.
 //!
 //! # Choosing a primitive
 //!
@@ -48,7 +50,7 @@
 //! | Re-entry across tasks and processes | [`Owner::scope`] |
 //! | FIFO order among waiters | [`Client::fair_lock`] |
 //! | Many readers or one writer | [`Client::rw_lock`] |
-//! | In-memory values that writers invalidate | [`Client::cache`], [`RwLock::cached`] |
+//! | In-memory values that writers invalidate | [`Client::cache`], [`KeyedCache`], [`RwLock::cached`] |
 //! | One leader that others can find | [`Client::election`] |
 //! | Passing a held lock to another process | [`Guard::detach`] |
 //! | Bounded concurrency | [`Client::semaphore`] |
@@ -59,11 +61,12 @@
 //!
 //! A lock is a lease, which expires if its holder crashes (after 30 s by default). A live holder
 //! loses it if it cannot be renewed in time or the backend loses its data. [`Lock::call`] then
-//! cancels the work, [`Guard::lost`] completes, and [`Guard::unlock`] returns [`Lost`].
+//! cancels its work, and [`Lock::call_to_completion`] lets it finish. Both return
+//! [`LockError::Interrupted`].
 //!
 //! No client can stop a write that is already in flight, or notice a loss while it is paused. If
-//! correctness depends on the lock, make the resource check the fencing token: see
-//! [`Guard::token`], [`Guard::fence`] and [`Fenced`].
+//! correctness depends on the lock, make the resource check the fencing token, an `i64`, before the
+//! work reads: see [`Guard::token`] and [`Guard::fence`].
 //!
 //! Renewals and requests continue while one worker thread of the client's runtime is free. A process
 //! that blocks all of them loses its locks, so run CPU-bound work through [`Guard::with_blocking`].

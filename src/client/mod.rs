@@ -111,6 +111,7 @@ impl Client {
     }
 
     /// Creates an empty cache of up to `capacity` entries, which writers in any process invalidate.
+    /// Its keys are strings, unless you call [`Cache::keyed`].
     pub fn cache<T>(&self, name: impl Into<String>, capacity: usize) -> Cache<T> {
         Cache::new(self.table.clone(), bound_name(name.into()), capacity)
     }
@@ -119,6 +120,9 @@ impl Client {
     ///
     /// While it is held, acquiring it with a different size fails with [`LockError::Refused`]. Use
     /// [`Lock::resize`] to change the size.
+    ///
+    /// A semaphore is not reentrant: a nested call takes a further permit. Jobs that fill it and then
+    /// need it again deadlock.
     pub fn semaphore(&self, name: impl Into<String>, permits: u32) -> Lock {
         self.single(Kind::Semaphore { limit: permits }, name)
     }
@@ -133,10 +137,11 @@ impl Client {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn main() -> anyhow::Result<()> {
     /// # let client = lockwright::Client::connect("memory://").await?;
-    /// let accounts = client.lock_all(["account:1", "account:2"]).await?;
-    /// accounts.unlock().await?;
+    /// # async fn transfer(_from: u64, _to: u64) -> anyhow::Result<()> { Ok(()) }
+    /// let accounts = client.lock_all(["account:1", "account:2"]);
+    /// accounts.call_to_completion(|_| transfer(1, 2)).await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -13,7 +13,8 @@ use crate::runtime::block_on;
 
 impl Lock {
     /// Like [`call`](Lock::call), for synchronous code. `work` runs on the calling thread, so it
-    /// can borrow, and re-enters the lock through this method or [`block_on`].
+    /// can borrow, and re-enters the lock through this method or [`block_on`]. It is never cancelled,
+    /// so this also suits writes.
     ///
     /// Blocking work cannot be interrupted when the lock is lost, so it should check
     /// [`Held::is_held`] or use the fencing token.
@@ -29,7 +30,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// As for [`call`](Lock::call).
+    /// Returns the error of `work`, or any error of [`lock`](Lock::lock). If the lock was lost,
+    /// [`LockError::Interrupted`] replaces the result, even of work that has finished.
     ///
     /// # Panics
     ///

@@ -12,14 +12,15 @@ use crate::protocol::{TicketId, TicketInfo};
 use crate::telemetry::SkipLog;
 
 impl Lock {
-    /// Acquires the lock, runs fallible `work`, and releases it. This is the usual way to lock:
-    /// see [the alternatives](Lock#running-work-under-a-lock).
+    /// Acquires the lock, runs fallible `work`, and releases it. Use this for reads.
     ///
     /// Use [`timeout`](Lock::timeout) to limit the wait for the lock, or
     /// [`try_call`](Lock::try_call) to skip the work if the lock is held.
     ///
-    /// **`work` is cancelled if the lock is lost.** If it must not stop halfway, as between charging a
-    /// card and recording the charge, use [`call_to_completion`](Lock::call_to_completion).
+    /// **`work` is cancelled if the lock is lost or the caller is dropped**, as a request handler is
+    /// when its client hangs up. That is unsafe for a write, even for a single transaction: the lock
+    /// is released while the `COMMIT` is still on its way, and the next holder reads the old data.
+    /// Writes use [`call_to_completion`](Lock::call_to_completion).
     ///
     /// # Re-entry
     ///
@@ -33,23 +34,9 @@ impl Lock {
     ///   a read fails with [`LockError::Deadlock`], unless a caller writes and no sibling reads.
     /// * A spawned task is a callee only if it is given the [`CallPath`](crate::CallPath).
     ///   Semaphores are not reentrant.
+    /// * Once the lock is lost, a re-entry fails.
     ///
     /// Futures in the scope of one [`Owner`](crate::Owner) never exclude each other, even here.
-    ///
-    /// # "Type annotations needed" (E0283)
-    ///
-    /// If both the work and its caller use `?`, nothing names the error type. End the work with
-    /// `Ok::<_, MyError>(value)` or `anyhow::Ok(value)`:
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> anyhow::Result<()> {
-    /// # let lock = lockwright::Client::connect("memory://").await?.lock("a");
-    /// # async fn query() -> std::io::Result<u32> { Ok(7) }
-    /// let rows = lock.call(async |_| anyhow::Ok(query().await?)).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     ///
     /// # Errors
     ///
@@ -68,23 +55,41 @@ impl Lock {
     ///
     /// #[derive(Debug, thiserror::Error)]
     /// enum BankError {
-    ///     #[error("insufficient funds")]
-    ///     Overdrawn,
+    ///     #[error("no such account")]
+    ///     Unknown,
     ///     #[error(transparent)]
     ///     Lock(#[from] LockError),
     /// }
     ///
-    /// async fn withdraw(client: &Client, balance: u32, amount: u32) -> Result<u32, BankError> {
-    ///     let work = async |_| balance.checked_sub(amount).ok_or(BankError::Overdrawn);
-    ///     client.lock("account:7").call(work).await
+    /// # async fn select_balance(_: u64) -> Option<u32> { Some(100) }
+    /// async fn balance(client: &Client, id: u64) -> Result<u32, BankError> {
+    ///     let work = async |_| select_balance(id).await.ok_or(BankError::Unknown);
+    ///     client.lock(format!("account:{id}")).call(work).await
     /// }
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = Client::connect("memory://").await?;
-    /// assert_eq!(withdraw(&client, 100, 80).await?, 20);
+    /// # assert_eq!(balance(&client, 7).await?, 100);
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Compiler errors
+    ///
+    /// * **"Type annotations needed"** (E0283, E0282): both the work and its caller use `?`, so
+    ///   nothing names the error type. End the work with `anyhow::Ok(value)` or
+    ///   `Ok::<_, MyError>(value)`.
+    /// * **"The trait bound `…: From<LockError>` is not satisfied"** (E0277): add that conversion to
+    ///   your error type, as above. `io::Error` has it. For another crate's type, such as
+    ///   `sqlx::Error`, return the work's result inside `Ok::<_, LockError>(..)`. Do not do that in
+    ///   [`call_once`](Lock::call_once), which would record a failed job as done.
+    /// * **"Does not live long enough"** (E0597) at `call_to_completion`: its work must own its
+    ///   data. Write `async move |_|`, and clone what the work needs.
+    /// * **"`?` couldn't convert the error"** (E0277) after `unlock`, `run` or `with`: `?` converts
+    ///   only once, so add `.map_err(LockError::from)`. After a cache's `get_with`, implement
+    ///   `From<LoadError<E>>` for your error type.
+    /// * **"Cannot find trait `Future`"** (E0405): the examples use edition 2024. On an earlier one,
+    ///   add `use std::future::Future`.
     #[doc(alias = "try_with")]
     pub fn call<F, Fut, T, E>(
         &self,
@@ -110,9 +115,12 @@ impl Lock {
     /// Like [`call`](Lock::call), but does not wait: returns `Ok(None)` without running `work` if
     /// the lock is already held. A re-entry runs `work`, as it does with `call`.
     ///
+    /// For a write, use [`call_to_completion`](Lock::call_to_completion) with a
+    /// [`timeout`](Lock::timeout) of zero, which fails with [`LockError::TimedOut`] instead.
+    ///
     /// This only keeps runs from overlapping. A host that comes after the release runs the job
     /// again, so use [`call_once`](Lock::call_once) for a schedule. The running job may also miss what
-    /// a skipped caller has just added, so use `call` to drain a queue.
+    /// a skipped caller has just added, so wait for the lock to drain a queue.
     ///
     /// A [`Cache`](crate::Cache) holds `<name>:<key>` for each of its values, and releases it only
     /// for a waiter. The work is skipped for such a name too, which logs a warning.
@@ -131,10 +139,10 @@ impl Lock {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> anyhow::Result<()> {
     /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # async fn purge_sessions() -> anyhow::Result<u32> { Ok(3) }
-    /// match client.lock("purge-sessions").try_call(|_| purge_sessions()).await? {
-    ///     Some(count) => println!("purged {count} expired sessions"),
-    ///     None => println!("another host is purging them"),
+    /// # async fn check_links() -> anyhow::Result<u32> { Ok(3) }
+    /// match client.lock("check-links").try_call(|_| check_links()).await? {
+    ///     Some(count) => println!("found {count} broken links"),
+    ///     None => println!("another host is checking them"),
     /// }
     /// # Ok(())
     /// # }
@@ -197,7 +205,10 @@ impl Lock {
 
 impl Guard {
     /// Like [`Lock::call`], for a lock that is already acquired. The wait and the work are then separate
-    /// futures, so a job runner that is told to stop can leave the queue and still finish its job.
+    /// futures, so a task that is told to stop can leave the queue without cancelling running work.
+    ///
+    /// A loss still cancels `work`. For a job that writes, `examples/shutdown.rs` does the same with
+    /// [`Lock::call_to_completion`].
     ///
     /// # Errors
     ///

@@ -23,15 +23,23 @@ impl Lock {
     /// | During an outage | Outcome |
     /// |---|---|
     /// | Any acquiring method | Fails at once with [`LockError::Unavailable`]. So does a waiter, which loses its queue position |
+    /// | A further permit of a semaphore that the caller holds | Also fails at once, because it is not a re-entry |
     /// | A re-entry, or a lock on another shard | Is unaffected. [`lock_any`](crate::Client::lock_any) chooses among the reachable names |
+    /// | A [lazy](crate::Connect::lazy) client that has never connected | Waits as usual until it has tried for [`unavailable_after`](crate::Connect::unavailable_after), and fails at once from then on |
     /// | Work that is running | Continues for as long as its lease lasts |
     /// | Work that has finished, and [`Guard::unlock`] | Returns at once, and the client releases the lock in the background. A loss that the client knows of is still an error |
     /// | [`keep_for`](Guard::keep_for), the record of [`call_once`](Lock::call_once), and [`call_to_completion`](Lock::call_to_completion) on a write lock | Still waits after the work, because its result depends on the server |
     ///
-    /// The client knows at once of a connection that is closed or refused, so **even a short
-    /// reconnect can fail an acquire**. A nearby Redis server that hangs is noticed within 3 s of the
-    /// first unanswered request; `docs/guarantees.md` has the exact bounds for each backend. A
-    /// [lazy](crate::Connect::lazy) client waits for its first connection as usual.
+    /// The client reconnects in the background, and acquires succeed again as soon as it has.
+    ///
+    /// | The server | The client knows |
+    /// |---|---|
+    /// | Closes or refuses the connection | At once. **Even a short reconnect, a failover or the connection to a new shard can therefore fail an acquire** |
+    /// | Hangs, on Redis or a majority of Redlock's servers | Within 3 s of the first unanswered request, if a round trip normally takes up to 200 ms |
+    /// | Hangs, on the other backends | Within the response timeout of the first unanswered request: 5 s by default |
+    ///
+    /// This does not suit a process that is frozen between requests, as on a serverless platform. If
+    /// its connection was closed meanwhile, the first request after the pause fails.
     ///
     /// # Examples
     ///

@@ -11,7 +11,11 @@ use crate::protocol::{Feature, FencedWrite};
 /// A string stored in the backend that rejects writes with a stale [token](crate::Guard::token).
 ///
 /// A holder that is paused for longer than its lease may write before it notices the loss. Only the
-/// resource can reject that write. For data in your own database, a token column does the same.
+/// resource can reject that write. For data in your own database, use a
+/// [token column](crate::Guard::token).
+///
+/// A token is stale only once a later holder has written. So a paused holder's write can still land
+/// between the next holder's [`get`](Self::get) and [`set`](Self::set), and is then overwritten.
 ///
 /// # Examples
 ///

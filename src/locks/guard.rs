@@ -28,6 +28,10 @@ pub(crate) type PerName<T> = SmallVec<[T; 1]>;
 /// Dropping the guard releases the lock in the background. Before the process exits, await
 /// [`unlock`](Guard::unlock) or [`Client::close`](crate::Client::close); otherwise the lock may stay
 /// held until its lease expires.
+///
+/// A future that is dropped halfway through a write drops its guard too, and lets the next holder in
+/// before that write has ended. Write within [`Lock::call_to_completion`](crate::Lock::call_to_completion)
+/// instead.
 #[must_use = "the lock is released when the guard is dropped: bind it with `let _guard = ..`"]
 pub struct Guard {
     /// One per name, sorted by name. Never empty.
@@ -97,15 +101,23 @@ impl Guard {
         self.parts.pop().map_or(Ok(None), GuardPart::end)
     }
 
-    /// Returns the fencing token, which increases with each exclusive holder of the lock.
+    /// Returns the fencing token, an `i64` that increases with each exclusive holder of the lock.
     ///
-    /// A resource that records the largest token it has seen can reject writes from a holder whose
-    /// lease has expired:
+    /// A resource that records the largest token it has seen can reject a holder whose lease has
+    /// expired. **Fence before you read.** In SQL, give the row a column
+    /// `token BIGINT NOT NULL DEFAULT 0`, and start each transaction by raising it:
     ///
     /// ```sql
-    /// ALTER TABLE document ADD token BIGINT NOT NULL DEFAULT 0;
-    /// UPDATE document SET body = $1, token = $2 WHERE id = 42 AND token <= $2;
+    /// BEGIN;
+    /// UPDATE seat SET token = $1 WHERE id = 42 AND token <= $1; -- roll back if no row matches
+    /// SELECT guest FROM seat WHERE id = 42;
+    /// UPDATE seat SET guest = $2 WHERE id = 42;
+    /// COMMIT;
     /// ```
+    ///
+    /// The first `UPDATE` waits for an earlier holder's transaction, so the read sees its result.
+    /// Checking the token only in the write is not enough: an earlier holder can commit between the
+    /// read and that write.
     ///
     /// A multi-lock's token is the largest of its names. Concurrent readers and semaphore holders
     /// may share a token.
@@ -202,7 +214,8 @@ impl Guard {
 
     /// Leaves the lock held for `time`, even if this process exits.
     ///
-    /// A `time` above 24 hours is clamped to that, with a warning in the log.
+    /// A `time` above 24 hours is clamped to that, with a warning in the log. Within the work of a
+    /// call, use [`Held::keep_for`](crate::Held::keep_for).
     ///
     /// # Errors
     ///
@@ -221,11 +234,10 @@ impl Guard {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # async fn send_report() {}
-    /// if let Some(guard) = client.lock("nightly-report").try_lock().await? {
-    ///     send_report().await;
-    ///     // A host whose cron job starts late must not send it again.
+    /// if let Some(guard) = client.lock("disk-warning").try_lock().await? {
+    ///     // No other host repeats the warning for six hours.
     ///     guard.keep_for(Duration::from_secs(6 * 3600)).await?;
+    ///     println!("the shared disk is nearly full");
     /// }
     /// # Ok(())
     /// # }
@@ -319,10 +331,9 @@ impl Guard {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # async fn save(_token: i64) {}
+    /// # async fn render_receipt() {}
     /// let guard = client.lock("order:42").await?;
-    /// let token = guard.token();
-    /// guard.run(save(token)).await?;
+    /// guard.run(render_receipt()).await?;
     /// # Ok(())
     /// # }
     /// ```

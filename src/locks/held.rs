@@ -71,7 +71,8 @@ impl Drop for FinishOnDrop {
 }
 
 impl Held {
-    /// Returns the fencing token. See [`Guard::token`].
+    /// Returns the fencing token, an `i64` that increases with each exclusive holder of the lock.
+    /// Have the resource check it before the work reads, as [`Guard::token`] shows.
     pub fn token(&self) -> i64 {
         let current = self.status().token();
         if self.is_finished() {
@@ -147,7 +148,7 @@ impl Held {
     /// # let client = lockwright::Client::connect("memory://").await?;
     /// # async fn send_report() -> Result<(), lockwright::LockError> { Ok(()) }
     /// let report = client.lock("nightly-report");
-    /// let job = report.call(async |held| {
+    /// let job = report.call_to_completion(async |held| {
     ///     send_report().await?; // on failure, the lock is released for a retry
     ///     held.keep_for(Duration::from_secs(6 * 3600))
     /// });

@@ -33,6 +33,21 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 /// Creating or cloning a `Lock` sends no request, so it can be stored or created for each use.
 /// Awaiting it is shorthand for [`lock`](Lock::lock).
 ///
+/// # Running work under a lock
+///
+/// **Reads use `call`. Writes use `call_to_completion`, and take all their locks first.**
+///
+/// | Method | Use it for | If the lock is lost, or the caller is dropped |
+/// |---|---|---|
+/// | [`call`](Lock::call) | A read, or other work that can stop at any `await` | The work is cancelled |
+/// | [`call_to_completion`](Lock::call_to_completion) | A write, such as a transaction, a payment or a change of cached data | The work continues |
+/// | [`try_call`](Lock::try_call) | A read that is skipped if the lock is held | The work is cancelled |
+/// | [`lock`](Lock::lock) | A [`Guard`] to store or move, where the critical section is not one closure | A loss cancels nothing. Dropping the guard releases the lock |
+///
+/// The first three release the lock when the work ends, and let the work
+/// [re-enter](Lock#re-entry) it. They return the work's own error type, which must implement
+/// `From<LockError>`. [`timeout`](Lock::timeout) limits the wait for the lock.
+///
 /// # Examples
 ///
 /// ```
@@ -43,50 +58,33 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 /// # async fn render_receipt() -> anyhow::Result<()> { Ok(()) }
 /// let order = client.lock("order:42");
 /// order.call(|_| render_receipt()).await?;
-///
-/// // `call` cancels its work if the lock is lost, which a payment must not be.
 /// order.call_to_completion(|held| charge_card(held.token())).await?;
 ///
-/// // Where the critical section is not one closure, hold a guard.
 /// let guard = order.lock().await?;
-/// assert!(order.try_lock().await?.is_none());
+/// assert_eq!(order.try_call(|_| render_receipt()).await?, None); // the lock is held
 /// guard.unlock().await?;
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// # Running work under a lock
+/// # Other ways
 ///
-/// Use [`call`](Lock::call), unless another row describes your case. Every method releases the
-/// lock afterwards, and [`timeout`](Lock::timeout) limits the wait of those on `Lock`.
+/// | Method | Use it to | If the lock is lost, the work |
+/// |---|---|---|
+/// | [`call_once`](Lock::call_once) | Run a scheduled job on one host | Is cancelled |
+/// | [`blocking_call`](Lock::blocking_call) | Read or write in synchronous code | Continues |
+/// | [`try_lock`](Lock::try_lock), [`try_lock_for`](Lock::try_lock_for) | Get a guard, or `None` if the lock stays held | Continues |
+/// | [`with`](Lock::with), [`try_with_for`](Lock::try_with_for) | Run work that cannot fail, or keep its output after a loss | Is cancelled |
+/// | [`Guard::call`], [`Guard::with`] | Run work under a guard that you already have | Is cancelled |
+/// | [`Guard::with_blocking`] | Run CPU-bound work from async code | Continues |
+/// | [`Guard::run`] | Run a future that does not lock this name again | Is cancelled |
 ///
-/// | Method | Choose it to | The work can re-enter | If the lock is lost, the work | Error |
-/// |---|---|---|---|---|
-/// | [`call`](Lock::call) | Run work that returns a `Result`, and can stop at any `await` | Yes | Is cancelled | The work's |
-/// | [`try_call`](Lock::try_call) | Skip the work if the lock is held | Yes | Is cancelled | The work's |
-/// | [`call_once`](Lock::call_once) | Run a scheduled job on one host | Yes | Is cancelled | The work's |
-/// | [`call_to_completion`](Lock::call_to_completion) | Run work that must not stop halfway, even if the caller is cancelled: a payment, or a change of cached data | Yes | Continues | The work's |
-/// | [`blocking_call`](Lock::blocking_call) | Lock in synchronous code | Yes | Continues | The work's |
-/// | [`with`](Lock::with) | Run work that cannot fail, or keep its output after a loss | Yes | Is cancelled | [`WithError`] |
-/// | [`try_with_for`](Lock::try_with_for) | Do the same, with `None` after a limit | Yes | Is cancelled | [`WithError`] |
-/// | [`Guard::call`] | Continue from a guard, so that the wait can be cancelled separately | Yes | Is cancelled | The work's |
-/// | [`Guard::with`] | Do the same for work that cannot fail | Yes | Is cancelled | [`WithError`] |
-/// | [`Guard::with_blocking`] | Run CPU-bound work from async code | Yes | Continues | [`WithError`] |
-/// | [`Guard::run`] | Run a future that does not lock this name again | **No** | Is cancelled | [`Lost`] |
-/// | [`lock`](Lock::lock), [`try_lock`](Lock::try_lock) | Store, move, downgrade or detach the [`Guard`] | **No** | Continues | [`LockError`], and [`Lost`] from `unlock` |
-///
-/// The work's error type must implement `From<LockError>`. [`WithError`] and [`Lost`] convert to
-/// [`LockError`], but `?` converts only once, so add `.map_err(LockError::from)` to reach your own
-/// type. In the scope of an [`Owner`], all work can re-enter.
-///
-/// [`WithError`]: crate::WithError
-/// [`Lost`]: crate::Lost
+/// Work cannot re-enter a bare guard or that of `Guard::run`, except in the scope of an [`Owner`].
 ///
 /// # Cancel safety
 ///
-/// Every acquiring method is cancel safe: dropping its future leaves neither a hold nor a queue
-/// entry behind. The timeout starts, and the current [`Owner`] is read, at the first
-/// poll.
+/// Dropping the future of an acquiring method while it waits leaves neither a hold nor a queue
+/// entry behind. The timeout starts, and the current [`Owner`] is read, at the first poll.
 ///
 /// A pending future must be polled or dropped. One that is kept but no longer polled blocks other
 /// waiters for up to one lease, and those of this client for up to 15 s if that is longer.
@@ -132,6 +130,10 @@ impl Lock {
 
     /// Acquires the lock, waiting for as long as it is held. Choose this over
     /// [`call`](Lock::call) if the critical section is not one closure.
+    ///
+    /// **Do not write under a guard in a future that can be dropped**, such as a request handler.
+    /// That releases the lock while a `COMMIT` may still be on its way. Use
+    /// [`call_to_completion`](Lock::call_to_completion) there.
     ///
     /// A task that already holds the lock deadlocks, and logs a warning, unless the first acquire
     /// is an enclosing `call` or one of its [variants](Lock#running-work-under-a-lock), or both

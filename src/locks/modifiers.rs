@@ -38,7 +38,8 @@ impl Lock {
     /// Limits how long the lock is held: the guard is lost `limit` after it was acquired.
     ///
     /// Use this to keep a hung task from holding a lock indefinitely. It disables local handoff.
-    /// The re-entries within a [`call`](Lock::call) end together with it.
+    /// The re-entries within a [`call`](Lock::call) end together with it. The work of
+    /// [`call_to_completion`](Lock::call_to_completion) continues without the lock.
     ///
     /// # Examples
     ///

@@ -18,7 +18,8 @@ pub(super) struct Members {
 }
 
 impl Lock {
-    /// Combines locks of any kind into one that acquires all of them or none.
+    /// Combines locks of any kind into one that acquires all of them or none. A write uses this to
+    /// take all its locks before it [starts](Lock::call_to_completion).
     ///
     /// Like [`lock_all`](crate::Client::lock_all), it acquires them in a fixed order, so callers that
     /// list them differently do not deadlock: locks by name, and then semaphores, smallest first.
@@ -53,7 +54,7 @@ impl Lock {
     ///     client.semaphore("workers", 8),
     ///     client.rw_lock("config").read(),
     /// ]);
-    /// admission.call(|_| export()).await?;
+    /// admission.call_to_completion(|_| export()).await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -21,7 +21,8 @@ pub(super) struct Scope {
 
 impl Lock {
     /// Like [`call`](Lock::call), for work that cannot fail, or whose output you need even if the
-    /// lock turns out to have been lost. Re-entry works as it does in `call`.
+    /// lock turns out to have been lost. Re-entry and cancellation work as they do in `call`, so
+    /// writes use [`call_to_completion`](Lock::call_to_completion).
     ///
     /// # Errors
     ///
@@ -42,15 +43,15 @@ impl Lock {
     /// # let client = lockwright::Client::connect("memory://").await?;
     /// use lockwright::{Lock, LockError};
     ///
-    /// async fn post_entry(ledger: &Lock) -> Result<i64, LockError> {
+    /// async fn sum_entries(ledger: &Lock) -> Result<i64, LockError> {
     ///     Ok(ledger.with(async |held| held.token()).await?)
     /// }
     ///
     /// let ledger = &client.lock("ledger");
-    /// let close_books = ledger.with(async |held| {
-    ///     assert_eq!(post_entry(ledger).await, Ok(held.token())); // re-enters
+    /// let audit = ledger.with(async |held| {
+    ///     assert_eq!(sum_entries(ledger).await, Ok(held.token())); // re-enters
     /// });
-    /// close_books.await?;
+    /// audit.await?;
     /// # Ok(())
     /// # }
     /// ```

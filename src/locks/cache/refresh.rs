@@ -35,7 +35,7 @@ use crate::error::LockError;
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
 
-/// How many refreshes one cache runs at once. A page counts as one.
+/// How many refreshes one cache runs at once. A batch of keys counts as one.
 const MAX_RUNNING: usize = 32;
 
 /// How many of them may be retries, so that keys whose loads always hang leave room for the others.

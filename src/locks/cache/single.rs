@@ -19,8 +19,11 @@ use crate::runtime::with_timers;
 /// An in-memory value that is never older than the last completed write. Clones share the value.
 ///
 /// The cache holds the read lock until a writer waits for it. A writer therefore needs one more
-/// round trip, and must use `lock` or `try_lock_for`, because `try_lock` finds the lock held. Await
-/// [`Client::close`](crate::Client::close) before exiting, or the next writer may wait as after a crash.
+/// round trip, and must wait, because `try_lock` finds the lock held. Write with
+/// [`call_to_completion`](Lock::call_to_completion).
+///
+/// Await [`Client::close`](crate::Client::close) before exiting, or the next writer may wait as after
+/// a crash.
 ///
 /// # Examples
 ///
@@ -28,6 +31,7 @@ use crate::runtime::with_timers;
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let client = lockwright::Client::connect("memory://").await?;
+/// # async fn update_price() -> Result<(), lockwright::LockError> { Ok(()) }
 /// async fn load_price() -> Result<u32, lockwright::LockError> {
 ///     Ok(80) // query the database
 /// }
@@ -35,7 +39,7 @@ use crate::runtime::with_timers;
 /// let price = client.rw_lock("price").cached();
 /// assert_eq!(*price.get_with(load_price).await?, 80); // miss
 /// assert_eq!(*price.get_with(load_price).await?, 80); // hit
-/// client.rw_lock("price").write().await?.unlock().await?; // in any process
+/// client.rw_lock("price").write().call_to_completion(|_| update_price()).await?; // in any process
 /// assert_eq!(*price.get_with(load_price).await?, 80); // miss
 /// # Ok(())
 /// # }
@@ -58,9 +62,13 @@ impl<T> Cached<T> {
 
     /// Returns the cached value, or acquires the read lock and calls `load`.
     ///
+    /// Concurrent callers share one load, and its error. The load runs in a task of its own, and can
+    /// outlast its callers, so give it a timeout. [`Cache::get_with`](crate::Cache::get_with) has the exact rules.
+    ///
     /// # Errors
     ///
-    /// See [`Cache::get_with`](crate::Cache::get_with), which also describes how loads are shared.
+    /// Returns [`LoadError::Load`] if the load fails, and [`LoadError::Lock`] if the read lock cannot be
+    /// acquired or kept. [`LoadError::is_retryable`] tells whether the latter is temporary.
     pub fn get_with<E, Fut>(
         &self,
         load: impl FnOnce() -> Fut,
@@ -73,12 +81,16 @@ impl<T> Cached<T> {
         self.core.get_with(&self.options, KEY, load)
     }
 
-    /// Like [`get_with`](Self::get_with), for a load that borrows or is not `Send`. **`load` must
-    /// not read before it is polled.**
+    /// Like [`get_with`](Self::get_with), for a load that borrows or is not `Send`. It starts no
+    /// [refresh](Self::refresh_after), and its error is not shared with other callers.
+    ///
+    /// **`load` must not read before it is polled**, as `spawn_blocking(query)` would: that value
+    /// predates the lock.
     ///
     /// # Errors
     ///
-    /// See [`Cache::get`](crate::Cache::get).
+    /// Returns the error of `load`, or a [`LockError`] converted to `E` if the read lock cannot be
+    /// acquired or kept.
     ///
     /// # Cancel safety
     ///
@@ -121,22 +133,33 @@ impl<T> Cached<T> {
         self.core.invalidate(KEY);
     }
 
-    /// See [`Cache::max_age`](crate::Cache::max_age).
+    /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
+    /// that was made without the write lock.
     #[must_use]
     pub fn max_age(mut self, age: Duration) -> Self {
         self.options.max_age = Some(age);
         self
     }
 
-    /// See [`Cache::refresh_after`](crate::Cache::refresh_after).
+    /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
+    /// in the background. The old value is served until that succeeds, or until
+    /// [`max_age`](Self::max_age) or a write.
+    ///
+    /// A write waits for a running refresh, and a load of over a minute needs a longer
+    /// [`lease`](Self::lease). [`Cache::refresh_after`](crate::Cache::refresh_after) has all the limits.
     #[must_use]
     pub fn refresh_after(mut self, age: Duration) -> Self {
         self.options.refresh_after = Some(age);
         self
     }
 
-    /// See [`Cache::read_through_after`](crate::Cache::read_through_after).
+    /// Makes a miss bypass the cache instead of waiting for the read lock for more than `limit`: it
+    /// runs its load without that lock, and caches nothing.
+    ///
+    /// This keeps lookups working during an outage of the backend, but the data source then serves
+    /// them all. [`Cache::read_through_after`](crate::Cache::read_through_after) has the details.
     #[must_use]
+    #[doc(alias = "bypass")]
     pub fn read_through_after(mut self, limit: Duration) -> Self {
         self.options.read_through_after = Some(limit);
         self
@@ -150,7 +173,9 @@ impl<T> Cached<T> {
         self
     }
 
-    /// See [`Cache::loaded_after`](crate::Cache::loaded_after).
+    /// Makes this handle and its later clones accept only values whose load started after `instant`,
+    /// which is a [`std::time::Instant`] or tokio's. The latest such instant applies, and other clones
+    /// are not affected. [`Cache::loaded_after`](crate::Cache::loaded_after) has the details.
     #[must_use]
     pub fn loaded_after(mut self, instant: impl Into<Instant>) -> Self {
         self.options.require_load_after(instant.into(), self.core.locks.session());

@@ -60,6 +60,10 @@ impl Lock {
     ///
     /// Any `Ok` completes the slot, so do not wrap the job's own `Result` in one.
     ///
+    /// Like `call`, this cancels `work` if the lock is lost. Run a job that writes in a nested
+    /// [`call_to_completion`](Lock::call_to_completion) on the same lock, as below. The job then
+    /// finishes in any case, but its slot is not recorded after a loss.
+    ///
     /// Unlike `call`, it makes the futures of one [`Owner`] take turns. The work must therefore not
     /// wait for another task or process that calls this for the same name.
     ///
@@ -87,8 +91,9 @@ impl Lock {
     /// # async fn send_invoices() -> anyhow::Result<u32> { Ok(12) }
     /// let invoices = client.lock("invoices");
     /// let first_of_march = UNIX_EPOCH + Duration::from_secs(1_803_859_200);
-    /// assert_eq!(invoices.call_once(first_of_march, |_| send_invoices()).await?, Some(12));
-    /// assert_eq!(invoices.call_once(first_of_march, |_| send_invoices()).await?, None);
+    /// let job = |_| invoices.call_to_completion(|_| send_invoices());
+    /// assert_eq!(invoices.call_once(first_of_march, job).await?, Some(12));
+    /// assert_eq!(invoices.call_once(first_of_march, job).await?, None);
     /// # Ok(())
     /// # }
     /// ```
