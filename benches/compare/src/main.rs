@@ -18,7 +18,6 @@ use crate::table::{LIBRARIES, Library, Program, ROWS, Row, Target};
 use crate::workload::median;
 
 mod cache;
-mod chart;
 mod locks;
 mod measure;
 mod report;

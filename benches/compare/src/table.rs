@@ -9,7 +9,7 @@ pub struct Row {
     /// The total over all clients. Zero for a handoff.
     pub tasks: usize,
     pub target: Target,
-    /// The README quotes this row.
+    /// The manual gives this row's ratios.
     pub is_headline: bool,
 }
 
