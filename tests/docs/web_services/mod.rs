@@ -1,0 +1,107 @@
+//! The code of `docs/web-services.md`, block for block. Its tests are in the two modules below.
+
+mod booking;
+mod statuses;
+
+// The guide starts here.
+
+use anyhow::{Result, ensure};
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::{Router, routing::put};
+use lockwright::{Client, Held, Lock, LockError};
+use std::{sync::Arc, time::Duration};
+use tokio::{net::TcpListener, sync::Mutex};
+
+/// Runs work that changes data under `lock`, and returns the response's status.
+async fn write<F>(lock: Lock, work: impl FnOnce(Held) -> F + Send + 'static) -> StatusCode
+where
+    F: Future<Output = Result<StatusCode>> + Send + 'static,
+{
+    let lock = lock.timeout(Duration::from_secs(2)).fail_fast();
+    let work = async move |held| Ok::<_, LockError>(work(held).await);
+    let error = match lock.call_to_completion(work).await {
+        Ok(Ok(status)) => return status,
+        Err(error) if error.is_retryable() => return StatusCode::SERVICE_UNAVAILABLE,
+        Err(error) => error.into(),
+        Ok(Err(error)) => error,
+    };
+    eprintln!("a write may have run: {error:#}");
+    StatusCode::INTERNAL_SERVER_ERROR
+}
+
+/// Stands for your connection pool.
+type Pool = Arc<Mutex<tokio_postgres::Client>>;
+
+async fn book(
+    State((client, pool)): State<(Client, Pool)>,
+    Path((seat, customer)): Path<(i64, i64)>,
+) -> StatusCode {
+    let work = async move |held: Held| {
+        let mut connection = pool.lock().await;
+        let transaction = connection.transaction().await?;
+        fence(&transaction, held.name(), held.token()).await?;
+
+        let select = "SELECT customer FROM booking WHERE seat = $1";
+        match transaction.query_opt(select, &[&seat]).await? {
+            Some(row) if row.get::<_, i64>(0) == customer => return Ok(StatusCode::OK),
+            Some(_) => return Ok(StatusCode::CONFLICT),
+            None => {}
+        }
+        let insert = "INSERT INTO booking (seat, customer) VALUES ($1, $2)";
+        transaction.execute(insert, &[&seat, &customer]).await?;
+        transaction.commit().await?;
+        Ok(StatusCode::OK)
+    };
+    write(client.lock(format!("seat:{seat}")), work).await
+}
+
+/// Waits for other holders' transactions, and fails if a later holder has committed.
+async fn fence(
+    transaction: &tokio_postgres::Transaction<'_>,
+    name: &str,
+    token: i64,
+) -> Result<()> {
+    let upsert = "INSERT INTO fence (name, token) VALUES ($1, $2)
+        ON CONFLICT (name) DO UPDATE SET token = $2 WHERE fence.token <= $2";
+    let rows = transaction.execute(upsert, &[&name, &token]).await?;
+    ensure!(rows == 1, "a later holder of {name} has written");
+    Ok(())
+}
+
+async fn pay(
+    client: &Client,
+    order: i64,
+    account: i64,
+    charge_and_record: impl Future<Output = Result<StatusCode>> + Send + 'static,
+) -> StatusCode {
+    let locks = client.lock_all([format!("order:{order}"), format!("account:{account}")]);
+    write(locks, |_| charge_and_record).await
+}
+
+async fn serve(
+    redis_url: &str,
+    pool: Pool,
+    listener: TcpListener,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> Result<()> {
+    let client = Client::connect(redis_url).lazy()?;
+    let router = Router::new()
+        .route("/seats/{seat}/{customer}", put(book))
+        .with_state((client.clone(), pool));
+    let served = axum::serve(listener, router).with_graceful_shutdown(stop).await;
+    client.close().await; // only after the last request, because it releases every lock
+    Ok(served?)
+}
+
+#[tokio::test]
+async fn write_does_not_start_during_an_outage() -> Result<()> {
+    let client = Client::connect("memory://").await?;
+    let request = || write(client.lock("seat:7"), async |_| Ok(StatusCode::OK));
+
+    client.faults()?.start_outage();
+    assert_eq!(request().await, StatusCode::SERVICE_UNAVAILABLE);
+    client.faults()?.end_outage();
+    assert_eq!(request().await, StatusCode::OK);
+    Ok(())
+}
