@@ -1,29 +1,32 @@
 //! The recipes for jobs.
 
-use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::hosts;
+use crate::{Job, hosts};
 
 async fn sync(client: &Client, slot: SystemTime, job: impl Job) -> Result<()> {
     let lock = client.lock("sync");
-    lock.try_call(|_| lock.call_once(slot, |_| job)).await?;
+    let once = |_| lock.call_once(slot, |_| lock.call_to_completion(|_| job));
+    lock.try_call(once).await?;
     Ok(())
 }
 
 async fn report(client: &Client, slot: SystemTime, job: impl Job) -> Result<()> {
-    let attempt = async |_| Ok::<_, LockError>(job.await);
-    let outcome = client.lock("report").call_once(slot, attempt).await?;
+    let lock = client.lock("report");
+    let attempt = async move |_| Ok::<_, LockError>(job.await);
+    let outcome = lock.call_once(slot, |_| lock.call_to_completion(attempt)).await?;
     outcome.unwrap_or(Ok(()))
 }
 
 async fn back_up(client: &Client, schedule: &str, slot: SystemTime, job: impl Job) -> Result<()> {
-    let exclusively = |_| client.lock("backup").call(|_| job);
+    let exclusively = |_| client.lock("backup").call_to_completion(|_| job);
     client.lock(format!("backup:{schedule}")).call_once(slot, exclusively).await?;
     Ok(())
 }
@@ -43,7 +46,7 @@ async fn set_pool_size(client: &Client, size: u32) -> Result<(), LockError> {
 }
 
 async fn run_urgent(client: &Client, job: impl Job) -> Result<()> {
-    client.fair_lock("jobs").call(|_| job).await
+    client.fair_lock("jobs").call_to_completion(|_| job).await
 }
 
 async fn run_bulk(client: &Client, job: impl Job) -> Result<()> {
@@ -52,10 +55,31 @@ async fn run_bulk(client: &Client, job: impl Job) -> Result<()> {
 
 // End of the copies.
 
-trait Job: Future<Output = Result<()>> {}
-impl<F: Future<Output = Result<()>>> Job for F {}
-
 const MINUTE: Duration = Duration::from_secs(60);
+
+/// Counts the jobs that have finished, each of which takes a minute.
+#[derive(Clone, Default)]
+struct Jobs {
+    finished: Arc<AtomicU32>,
+    is_running: Arc<AtomicBool>,
+}
+
+impl Jobs {
+    fn job(&self) -> impl Job + use<> {
+        let jobs = self.clone();
+        async move {
+            assert!(!jobs.is_running.swap(true, SeqCst), "two jobs overlap");
+            sleep(MINUTE).await;
+            jobs.is_running.store(false, SeqCst);
+            jobs.finished.fetch_add(1, SeqCst);
+            Ok(())
+        }
+    }
+
+    fn finished(&self) -> u32 {
+        self.finished.load(SeqCst)
+    }
+}
 
 fn minute(number: u32) -> SystemTime {
     UNIX_EPOCH + number * MINUTE
@@ -63,10 +87,11 @@ fn minute(number: u32) -> SystemTime {
 
 #[tokio::test(start_paused = true)]
 async fn overrun_leaves_no_backlog() -> Result<()> {
-    let (hosts, ran) = (hosts().await?, std::sync::Mutex::new(Vec::new()));
+    let (hosts, ran) = (hosts().await?, Arc::new(Mutex::new(Vec::new())));
     let tick = async |host, number| {
         sleep(number * MINUTE).await;
-        let job = async {
+        let ran = ran.clone();
+        let job = async move {
             ran.lock().unwrap().push(number);
             sleep(if number == 1 {
                 17 * MINUTE / 2
@@ -84,17 +109,19 @@ async fn overrun_leaves_no_backlog() -> Result<()> {
         bail!("a late host ran the slot again")
     })
     .await?;
-    assert_eq!(ran.into_inner()?, [1, 10, 11]);
+    assert_eq!(*ran.lock().unwrap(), [1, 10, 11]);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn failure_is_reported_once_and_not_retried() -> Result<()> {
-    let (hosts, attempts) = (hosts().await?, Cell::new(0));
-    let job = async || {
-        attempts.set(attempts.get() + 1);
-        sleep(MINUTE).await;
-        bail!("card declined")
+    let (hosts, attempts) = (hosts().await?, Jobs::default());
+    let job = || {
+        let attempt = attempts.job();
+        async {
+            attempt.await?;
+            bail!("card declined")
+        }
     };
     for number in 1..=2 {
         let outcomes = join_all(hosts.iter().map(|host| report(host, minute(number), job()))).await;
@@ -102,26 +129,19 @@ async fn failure_is_reported_once_and_not_retried() -> Result<()> {
             outcomes.iter().filter(|outcome| outcome.is_err()).count(),
             1
         );
-        assert_eq!(attempts.get(), number);
+        assert_eq!(attempts.finished(), number);
     }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn schedules_run_separately_and_never_overlap() -> Result<()> {
-    let (hosts, runs, is_running) = (hosts().await?, Cell::new(0), Cell::new(false));
-    let job = async || {
-        assert!(!is_running.replace(true));
-        sleep(MINUTE).await;
-        is_running.set(false);
-        runs.set(runs.get() + 1);
-        Ok(())
-    };
+    let (hosts, jobs) = (hosts().await?, Jobs::default());
     let midnight = hosts.iter().flat_map(|host| {
-        ["hourly", "daily"].map(|schedule| back_up(host, schedule, minute(24 * 60), job()))
+        ["hourly", "daily"].map(|schedule| back_up(host, schedule, minute(24 * 60), jobs.job()))
     });
     try_join_all(midnight).await?;
-    assert_eq!(runs.get(), 2);
+    assert_eq!(jobs.finished(), 2);
     Ok(())
 }
 
@@ -154,22 +174,45 @@ async fn pool_is_resized_beside_running_jobs() -> Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn urgent_job_waits_for_one_bulk_job() -> Result<()> {
-    let (hosts, finished) = (hosts().await?, Cell::new(0));
-    let job = async || {
-        sleep(MINUTE).await;
-        finished.set(finished.get() + 1);
-        Ok(())
-    };
-    let backlog = try_join_all((0..20).map(|index| run_bulk(&hosts[index % 2], job())));
+    let (hosts, jobs) = (hosts().await?, Jobs::default());
+    let backlog = try_join_all((0..20).map(|index| run_bulk(&hosts[index % 2], jobs.job())));
     let urgent = async {
         sleep(5 * MINUTE / 2).await;
-        run_urgent(&hosts[2], async {
-            assert_eq!(finished.get(), 3);
-            job().await
-        })
-        .await
+        run_urgent(&hosts[2], jobs.job()).await?;
+        assert_eq!(jobs.finished(), 4);
+        Ok(())
     };
     tokio::try_join!(backlog, urgent)?;
-    assert_eq!(finished.get(), 21);
+    assert_eq!(jobs.finished(), 21);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn scheduled_job_outlasts_its_caller_but_is_not_recorded() -> Result<()> {
+    let (hosts, jobs) = (hosts().await?, Jobs::default());
+    assert!(timeout(MINUTE / 2, sync(&hosts[0], minute(1), jobs.job())).await.is_err());
+    sync(&hosts[1], minute(1), jobs.job()).await?; // skipped, because the lock is still held
+    sleep(MINUTE).await;
+    assert_eq!(jobs.finished(), 1);
+    sync(&hosts[1], minute(1), jobs.job()).await?;
+    assert_eq!(jobs.finished(), 2);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn scheduled_job_outlasts_its_lock() -> Result<()> {
+    let (hosts, jobs) = (hosts().await?, Jobs::default());
+    let faults = hosts[0].faults()?;
+    let lose_lock = async {
+        sleep(MINUTE / 2).await;
+        assert!(faults.lose_lock("sync"));
+    };
+    let (outcome, ()) = tokio::join!(sync(&hosts[0], minute(1), jobs.job()), lose_lock);
+    assert!(matches!(
+        outcome.unwrap_err().downcast()?,
+        LockError::Interrupted { .. }
+    ));
+    sleep(MINUTE).await;
+    assert_eq!(jobs.finished(), 1);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Runs the recipes of `docs/recipes.md`. Each module starts with copies of their functions.
+//! Runs the code of `docs/recipes.md` and `docs/job-runners.md`. Each module starts with copies of
+//! their functions.
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
@@ -6,7 +7,24 @@ use lockwright::Client;
 
 mod caches;
 mod jobs;
+mod rate;
 mod services;
+mod slow_fleet;
+mod stopping;
+mod triggers;
+
+#[path = "../support"]
+#[allow(dead_code, reason = "these tests use a subset of the fixtures")]
+mod support {
+    pub mod resp;
+    pub mod server;
+    pub mod slow_link;
+    pub mod time;
+}
+
+/// Abbreviates the manual's bounds.
+trait Job: Future<Output = Result<()>> + Send + 'static {}
+impl<F: Future<Output = Result<()>> + Send + 'static> Job for F {}
 
 async fn hosts() -> Result<Vec<Client>> {
     let url = format!("memory://{}", fastrand::u64(..));
@@ -18,18 +36,24 @@ fn manual_has_the_same_code() {
     let squeeze = |text: &str| text.split_whitespace().collect::<String>().replace(",)", ")");
     let manual = squeeze(concat!(
         include_str!("../../docs/recipes.md"),
-        include_str!("../../docs/migrating.md")
+        include_str!("../../docs/job-runners.md")
     ));
     for (source, count) in [
         (include_str!("caches.rs"), 2),
         (include_str!("jobs.rs"), 8),
+        (include_str!("rate.rs"), 1),
         (include_str!("services.rs"), 3),
+        (include_str!("stopping.rs"), 1),
+        (include_str!("triggers.rs"), 1),
     ] {
         let (copies, _) = source.split_once("// End of the copies.").expect("the marker");
         let recipes: Vec<_> = copies.split("\n\n").filter(|item| item.contains("fn ")).collect();
         assert_eq!(recipes.len(), count);
         for recipe in recipes {
-            let recipe = recipe.replace("impl Job", "impl Future<Output = Result<()>>");
+            let recipe = recipe.replace(
+                "impl Job",
+                "impl Future<Output = Result<()>> + Send + 'static",
+            );
             assert!(
                 manual.contains(&squeeze(&recipe)),
                 "the manual lacks {recipe}"

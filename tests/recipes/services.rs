@@ -1,17 +1,16 @@
-//! The recipes for request handlers and consumers, and the handler of `docs/migrating.md`.
+//! The recipes for request handlers and consumers.
 
 use std::collections::HashMap;
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use lockwright::{Client, LockError};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::hosts;
+use crate::{Job, hosts};
 
 fn spawn_in_order(
     client: &Client,
@@ -28,7 +27,7 @@ fn spawn_in_order(
         if let Some(previous) = previous {
             let _ = previous.await;
         }
-        lock.call(|_| job).await
+        lock.call_to_completion(|_| job).await
     })
 }
 
@@ -45,20 +44,11 @@ async fn warm_up(client: &Client, work: impl AsyncFn()) -> Result<(), LockError>
     Ok(())
 }
 
-async fn pay<E: Send + 'static>(
-    client: &Client,
-    id: u64,
-    charge_and_record: impl Future<Output = Result<(), E>> + Send + 'static,
-) -> u16 {
-    let lock = client.lock(format!("payment:{id}")).timeout(Duration::from_secs(2));
-    let work = async move |_| Ok::<_, LockError>(charge_and_record.await);
-    match lock.fail_fast().call_to_completion(work).await {
-        Ok(Ok(())) => 200,
-        Ok(Err(_)) => 502,                      // the work's own error
-        Err(LockError::TimedOut { .. }) => 409, // another request has this payment
-        Err(LockError::Unavailable(_)) => 503,  // the work has not started
-        Err(_) => 500,                          // it may have run: check the record
-    }
+async fn submit(client: &Client, job: impl Job) -> Result<()> {
+    let places = client.semaphore("jobs:places", 100);
+    let workers = client.semaphore("workers", 4).fair();
+    let outcome = places.try_call(|_| workers.call_to_completion(|_| job)).await?;
+    outcome.context("the queue is full")
 }
 
 // End of the copies.
@@ -107,7 +97,7 @@ async fn messages_of_a_key_keep_their_order() -> Result<()> {
 async fn keys_run_concurrently_and_are_forgotten() -> Result<()> {
     let (client, started) = (hosts().await?.remove(0), Instant::now());
     let mut latest = HashMap::new();
-    let job = async || {
+    let job = || async {
         sleep(SECOND).await;
         Ok(())
     };
@@ -139,30 +129,16 @@ async fn failing_open_adds_no_delay() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_charge_is_recorded() -> Result<()> {
-    let client = hosts().await?.remove(0);
-    let (faults, recorded) = (client.faults()?, Arc::new(Mutex::new(Vec::new())));
-    let payment = |id| {
-        let recorded = recorded.clone();
-        pay(&client, id, async move {
-            sleep(3 * SECOND).await;
-            recorded.lock().unwrap().push(id);
-            io::Result::Ok(())
-        })
+async fn job_keeps_its_place_after_its_caller_has_hung_up() -> Result<()> {
+    let hosts = hosts().await?;
+    let job = || async {
+        sleep(10 * SECOND).await;
+        Ok(())
     };
-    let disturb = async {
-        sleep(SECOND / 2).await;
-        assert_eq!(payment(3).await, 409);
-        assert!(faults.lose_lock("payment:2"));
-        faults.start_outage();
-        assert_eq!(timeout(SECOND / 100, payment(4)).await, Ok(503));
-    };
-    let hang_up = timeout(SECOND, payment(1));
-    let (hung_up, lost, served, ()) = tokio::join!(hang_up, payment(2), payment(3), disturb);
-    assert_eq!((hung_up.ok(), lost, served), (None, 500, 200));
-    sleep(SECOND).await;
-    let mut recorded = recorded.lock().unwrap();
-    recorded.sort();
-    assert_eq!(*recorded, [1, 2, 3]);
-    Ok(())
+    let _others = hosts[1].semaphore("jobs:places", 100).weight(99).await?;
+    assert!(timeout(SECOND, submit(&hosts[0], job())).await.is_err());
+    let refusal = submit(&hosts[2], job()).await.unwrap_err();
+    assert_eq!(refusal.to_string(), "the queue is full");
+    sleep(10 * SECOND).await;
+    submit(&hosts[2], job()).await
 }
