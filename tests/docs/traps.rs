@@ -1,11 +1,15 @@
 //! The surprises that the guides warn of, and their remedies.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::{Ok, Result};
-use lockwright::{Client, LockError};
+use lockwright::{Client, LoadError, Lock, LockError};
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     static TENANT: u32;
@@ -57,5 +61,121 @@ async fn finished_write_is_interrupted_within_the_handoff_lease() -> Result<()> 
     assert!(matches!(error, LockError::Interrupted { .. }), "{error}");
     let elapsed = started.elapsed();
     assert!(elapsed < Duration::from_millis(5500), "{elapsed:?}");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_deployment_of_a_cache_is_stale_until_it_is_cleared() -> Result<()> {
+    let url = format!("memory://{}", fastrand::u64(..));
+    let (service, operator) = (Client::connect(&url).await?, Client::connect(&url).await?);
+    let prices = service.cache::<u32>("prices", 1);
+    let get = async |row: u32| Ok(*prices.get_with("boots", || async move { Ok(row) }).await?);
+    assert_eq!(get(80).await?, 80);
+    // An old process changes the row without the lock.
+    sleep(3600 * SECOND).await;
+    assert_eq!(get(95).await?, 80);
+    operator.cache::<u32>("prices", 1).clear_everywhere().await?;
+    assert_eq!(get(95).await?, 95);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_process_misses_a_write_that_locks_only_the_tag() -> Result<()> {
+    let url = format!("memory://{}", fastrand::u64(..));
+    let (old, new) = (Client::connect(&url).await?, Client::connect(&url).await?);
+    let prices = old.cache::<u32>("prices", 1);
+    let get = async |row: u32| Ok(*prices.get_with("boots", || async move { Ok(row) }).await?);
+    let tag = new.cache::<()>("shops", 1).write("7");
+    let key = new.cache::<u32>("prices", 1).write("boots");
+    assert_eq!(get(80).await?, 80);
+    tag.call_to_completion(async |_| Ok(())).await?;
+    assert_eq!(get(95).await?, 80);
+    Lock::all([tag, key]).call_to_completion(async |_| Ok(())).await?;
+    assert_eq!(get(95).await?, 95);
+    Ok(())
+}
+
+#[tokio::test]
+async fn name_and_key_have_at_most_512_bytes() -> Result<()> {
+    let client = Client::connect("memory://").await?;
+    let cache = client.cache::<u32>("search", 2).read_through_after(SECOND);
+    let longest = "x".repeat(512 - "search:".len());
+    cache.get_with(&longest, || async { Ok(1) }).await?;
+    let too_long = cache.get_with(&(longest + "x"), || async { Ok(1) }).await;
+    assert!(matches!(
+        too_long,
+        Err(LoadError::Lock(LockError::Refused(_)))
+    ));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_value_evicts_the_others_unless_the_weigher_refuses_it() -> Result<()> {
+    let client = Client::connect("memory://").await?;
+    for (weight_of_large, remaining) in [(995, 1), (u32::MAX, 90)] {
+        let cache = client.cache::<u32>("pages", 1000).keyed::<u32>();
+        let cache = cache.max_weight(1000, |_, weight| *weight);
+        for key in 0..90 {
+            cache.get_with(&key, || async { Ok(10) }).await?;
+        }
+        cache.get_with(&90, || async move { Ok(weight_of_large) }).await?;
+        assert_eq!(cache.entry_count(), remaining);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn refresh_of_over_a_minute_needs_a_longer_lease() -> Result<()> {
+    for (lease, is_refreshed) in [(30 * SECOND, false), (80 * SECOND, true)] {
+        let cache = Client::connect("memory://").await?.cache::<u32>("reports", 1);
+        let cache = cache.lease(lease).refresh_after(SECOND);
+        cache.get_with("sales", || async { Ok(1) }).await?;
+        sleep(2 * SECOND).await;
+        let slow_load = || async {
+            sleep(70 * SECOND).await;
+            Ok(2)
+        };
+        cache.get_with("sales", slow_load).await?;
+        sleep(75 * SECOND).await;
+        let value = *cache.get_with("sales", slow_load).await?;
+        assert_eq!(value == 2, is_refreshed);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_waits_for_a_refresh_for_about_five_seconds() -> Result<()> {
+    let cache = Client::connect("memory://")
+        .await?
+        .cache::<u32>("prices", 1)
+        .refresh_after(SECOND);
+    cache.get_with("boots", || async { Ok(80) }).await?;
+    sleep(2 * SECOND).await;
+    cache.get_with("boots", std::future::pending::<Result<u32>>).await?;
+    sleep(SECOND / 10).await;
+    let started = Instant::now();
+    cache.write("boots").call_to_completion(async |_| Ok(())).await?;
+    assert!(
+        (4..=6).contains(&started.elapsed().as_secs()),
+        "{:?}",
+        started.elapsed()
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumed_lock_outlasts_the_caller_of_its_job() -> Result<()> {
+    let client = Client::connect("memory://").await?;
+    let (lock, finished) = (client.lock("export:7"), Arc::new(AtomicU32::new(0)));
+    let handle = lock.lock().await?.detach(60 * SECOND).await?;
+    let counter = finished.clone();
+    let job = async move |_| {
+        sleep(2 * SECOND).await;
+        Ok(counter.fetch_add(1, SeqCst))
+    };
+    let work = client.resume(&handle).await?.call(|_| lock.call_to_completion(job));
+    assert!(tokio::time::timeout(SECOND, work).await.is_err());
+    let _next = lock.lock().await?;
+    assert_eq!(finished.load(SeqCst), 1);
     Ok(())
 }
