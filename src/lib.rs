@@ -132,8 +132,6 @@ mod manual {
     struct JobRunners;
     #[doc = include_str!("../docs/locks.md")]
     struct Locks;
-    #[doc = include_str!("../docs/migrating.md")]
-    struct Migrating;
     #[cfg(feature = "prometheus")]
     #[doc = include_str!("../docs/monitoring.md")]
     struct Monitoring;
@@ -143,8 +141,6 @@ mod manual {
     struct Recipes;
     #[doc = include_str!("../docs/reentrancy.md")]
     struct Reentrancy;
-    #[doc = include_str!("../docs/reentry-rules.md")]
-    struct ReentryRules;
     #[doc = include_str!("../docs/testing.md")]
     struct Testing;
 }
