@@ -475,7 +475,7 @@ fn zookeeper(dir: &Path, port: u16, peers: &[u16]) -> Command {
 }
 
 /// Searches `PATH`, and then `/usr/sbin`, which Debian leaves out of an ordinary user's.
-fn find_daemon(name: &str) -> PathBuf {
+pub fn find_daemon(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(["/usr/sbin".into()])
@@ -484,7 +484,8 @@ fn find_daemon(name: &str) -> PathBuf {
         .unwrap_or_else(|| panic!("{name} must be installed, on PATH or in /usr/sbin"))
 }
 
-fn unprivileged(mut command: Command, dir: &Path) -> Command {
+/// Runs `command` in `dir`, and as `nobody` if the tests run as root.
+pub fn unprivileged(mut command: Command, dir: &Path) -> Command {
     if geteuid().is_root() {
         chown(dir, Some(NOBODY_UID), Some(NOBODY_UID)).expect("chown the data directory");
         command.uid(NOBODY_UID).gid(NOBODY_UID);

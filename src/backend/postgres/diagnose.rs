@@ -39,7 +39,7 @@ const SETTINGS: [(&str, &str); 4] = [
 struct Facts<'a>(HashMap<&'a str, &'a str>);
 
 pub async fn run(connection: &Connection) -> Result<Vec<Check>> {
-    let rows = connection.query(FACTS, &[]).await?;
+    let rows = connection.read(FACTS, &[]).await?;
     let facts = Facts(rows.iter().filter_map(|row| row.split_once('=')).collect());
     let session = connection.wait_for_info().await?;
     let mut checks = vec![

@@ -95,7 +95,7 @@ impl Maintenance {
     async fn poll(&self) -> Result<()> {
         let tickets = Vec::from_iter(self.polled.lock_unpoisoned().iter().cloned());
         for tickets in tickets.chunks(TICKETS_PER_POLL) {
-            for message in self.connection.query(POLL, &[&tickets.join(" ")]).await? {
+            for message in self.connection.read(POLL, &[&tickets.join(" ")]).await? {
                 let mut polled = self.polled.lock_unpoisoned();
                 let mut words = message.split(' ');
                 let is_current = match (words.next(), words.next()) {
@@ -117,7 +117,7 @@ impl Maintenance {
         let mut cursor = Some("0".to_owned());
         while let Some(position) = cursor {
             cursor =
-                self.connection.query("CALL lockwright.sweep_v2($1)", &[&position]).await?.pop();
+                self.connection.write("CALL lockwright.sweep_v2($1)", &[&position]).await?.pop();
             sleep(SWEEP_STEP_DELAY).await;
         }
         Ok(())

@@ -19,6 +19,7 @@ mod keys;
 mod maintenance;
 mod precondition;
 mod process_id;
+mod routing;
 mod schema;
 
 use std::sync::Arc;
@@ -136,10 +137,8 @@ impl PostgresBackend {
     /// The sequence has already issued it, and the renewal that follows makes the write durable.
     async fn raise_token(&self, request: &Request, token: i64) -> Result<()> {
         let sql = "UPDATE lockwright.ticket SET token = $2::bigint WHERE ticket = $1 AND token < $2::bigint";
-        self.connection
-            .query(sql, &[&request.ticket, &token.to_string()])
-            .await
-            .map(drop)
+        let params = [&*request.ticket, &token.to_string()];
+        self.connection.write(sql, &params).await.map(drop)
     }
 
     /// Writes a value or, for `None`, a tombstone: an empty value with a negated sequence number.
@@ -165,7 +164,7 @@ impl PostgresBackend {
         let sequence = format!("{sign}{}", self.write_sequence.fetch_add(1, Relaxed));
         let value = value.unwrap_or_default();
         let params = [&key, &token.to_string(), value, &self.client_id, &sequence];
-        if self.connection.query(sql, &params).await?.is_empty() {
+        if self.connection.write(sql, &params).await?.is_empty() {
             Ok(FencedWrite::Stale)
         } else {
             Ok(FencedWrite::Written)
@@ -228,7 +227,7 @@ impl Backend for PostgresBackend {
             SchemaVersion::V2 => "SELECT lockwright.inspect_v2($1)",
         };
         let pattern = self.keys.qualify(pattern);
-        let rows = self.connection.query(sql, &[&pattern]).await?;
+        let rows = self.connection.read(sql, &[&pattern]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 
@@ -238,7 +237,7 @@ impl Backend for PostgresBackend {
             return self.inspect_named(name).await;
         }
         let sql = "SELECT line FROM lockwright.inspect_v2($1) line WHERE line NOT LIKE 'waits %'";
-        let rows = self.connection.query(sql, &[&self.keys.qualify(name)]).await?;
+        let rows = self.connection.read(sql, &[&self.keys.qualify(name)]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 
@@ -253,7 +252,7 @@ impl Backend for PostgresBackend {
         }
         let sql = include_str!("../../../sql/inspect_named.v2.sql");
         let key = self.keys.qualify(name);
-        let rows = self.connection.query(sql, &[&key]).await?;
+        let rows = self.connection.read(sql, &[&key]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 
@@ -268,7 +267,7 @@ impl Backend for PostgresBackend {
     async fn list_fenced(&self, pattern: &str) -> Result<Vec<String>> {
         let sql = "SELECT name FROM lockwright.fenced
             WHERE name LIKE replace(regexp_replace($1, '[!%_]', '_', 'g'), '*', '%') ESCAPE '!'";
-        let keys = self.connection.query(sql, &[&self.keys.qualify(pattern)]).await?;
+        let keys = self.connection.read(sql, &[&self.keys.qualify(pattern)]).await?;
         // The query reads each special character of `LIKE` as any character.
         let selection = Selection::matching(pattern);
         Ok(keys
@@ -281,7 +280,7 @@ impl Backend for PostgresBackend {
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
         let sql = "SELECT value FROM lockwright.fenced WHERE name = $1 AND number >= 0";
         let key = self.keys.qualify(name);
-        Ok(self.connection.query(sql, &[&key]).await?.pop())
+        Ok(self.connection.read(sql, &[&key]).await?.pop())
     }
 
     fn fence_sql(&self, tickets: &[&str]) -> Result<String> {
@@ -290,6 +289,7 @@ impl Backend for PostgresBackend {
             .iter()
             .map(|ticket| format!("lockwright.fence_v1('{ticket}')"))
             .collect();
-        Ok(format!("SELECT {}", checks.join(", ")))
+        let select = format!("SELECT {}", checks.join(", "));
+        Ok(routing::on_primary(&select))
     }
 }

@@ -8,10 +8,12 @@ mod database;
 mod doctor;
 mod durability;
 mod maintenance;
+mod pgpool;
 mod pipelining;
 mod poolers;
 mod schema;
 mod sockets;
+mod split_reads;
 mod stalls;
 #[cfg(feature = "tls")]
 mod tls;

@@ -4,6 +4,7 @@ use tokio::sync::oneshot;
 
 use crate::backend::postgres::executor::Executor;
 use crate::backend::postgres::precondition;
+use crate::backend::postgres::routing::on_primary;
 use crate::backend::postgres::schema::{LOCK_BATCH_V2, LOCK_V1, SchemaVersion};
 use crate::protocol::{BackendError, HANDOFF_LEASE, Operation, Request, Result};
 
@@ -17,9 +18,16 @@ const OWNER: usize = 6;
 pub enum Command {
     Lock(LockCall),
     Query {
+        kind: QueryKind,
         sql: &'static str,
         params: Vec<String>,
     },
+}
+
+#[derive(Clone, Copy)]
+pub enum QueryKind {
+    Write,
+    Read,
 }
 
 pub struct LockCall {
@@ -111,8 +119,13 @@ impl QueuedCall {
 
     async fn execute(self, executor: &Executor, schema: SchemaVersion) {
         let result = match (&self.command, schema) {
-            (Command::Query { sql, params }, _) => executor.query(sql, params).await,
-            (Command::Lock(call), SchemaVersion::V1) => executor.query(LOCK_V1, &call.params).await,
+            (Command::Query { kind, sql, params }, _) => match kind {
+                QueryKind::Write => executor.query(sql, params).await,
+                QueryKind::Read => executor.query(&on_primary(sql), params).await,
+            },
+            (Command::Lock(call), SchemaVersion::V1) => {
+                executor.query(&on_primary(LOCK_V1), &call.params).await
+            }
             (
                 Command::Lock(LockCall {
                     statements: Some(sql),

@@ -18,6 +18,7 @@ use crate::backend::postgres::encryption::Mode;
 use crate::backend::postgres::error::{classify, most_specific};
 use crate::backend::postgres::events::EventSink;
 use crate::backend::postgres::executor::Executor;
+use crate::backend::postgres::routing::on_primary;
 use crate::backend::postgres::{keys, schema};
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
@@ -242,7 +243,7 @@ async fn read_status(executor: &Executor) -> Result<ServerStatus> {
             current_setting('track_activities')::boolean, pg_backend_pid()",
         schema::INSTALLED_VERSION
     );
-    let row = executor.query_row(&sql, &executor.tag).await?;
+    let row = executor.query_row(&on_primary(&sql), &executor.tag).await?;
     Ok(ServerStatus {
         is_read_only: row.try_get(0).map_err(classify)?,
         client_port: row.try_get(1).map_err(classify)?,

@@ -25,6 +25,7 @@ use super::session::SessionInfo;
 use crate::backend::policy::ConnectionPolicy;
 use crate::backend::postgres::events::EventSink;
 use crate::backend::postgres::executor::Executor;
+use crate::backend::postgres::routing::on_primary;
 use crate::protocol::{BackendError, Event};
 
 /// On a session of the client's own, the whole backlog is sent whenever fewer statements than this
@@ -117,9 +118,7 @@ impl<'a> Dispatcher<'a> {
                     return BackendError::transient("the server has become read-only");
                 }
                 () = self.backlog.fill(), if pending < depth => self.send_backlog(),
-                () = self.session.probe_requested.notified(), if pending == 0 => {
-                    self.send(Statement::Probe, executor.script("").map(|_| Vec::new()));
-                }
+                () = self.session.probe_requested.notified(), if pending == 0 => self.send_probe(),
                 () = sleep_until(self.waiting_since + limit), if pending > 0 => {
                     if limit == response_timeout {
                         return BackendError::transient("request timed out");
@@ -144,6 +143,15 @@ impl<'a> Dispatcher<'a> {
     fn send_batch(&mut self, batch: Batch) {
         let reply = batch.execute(self.executor, self.session.info.schema);
         self.send(Statement::Requests, reply);
+    }
+
+    fn send_probe(&mut self) {
+        let executor = self.executor;
+        self.send(Statement::Probe, async move {
+            // Even an error shows that the server responds.
+            let _ = executor.script(&on_primary("SELECT 1")).await;
+            Vec::new()
+        });
     }
 
     fn send(

@@ -28,8 +28,8 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use self::batch::QueuedCall;
 pub use self::batch::{Command, LockCall};
+use self::batch::{QueryKind, QueuedCall};
 use self::connector::Connector;
 use self::dispatcher::{Dispatcher, SessionHandle};
 pub use self::session::SessionInfo;
@@ -75,9 +75,23 @@ impl Connection {
     }
 
     /// Runs a statement with text parameters at most once, and returns its first column.
-    pub async fn query(&self, sql: &'static str, params: &[&str]) -> Result<Vec<String>> {
+    pub async fn write(&self, sql: &'static str, params: &[&str]) -> Result<Vec<String>> {
+        self.query(QueryKind::Write, sql, params).await
+    }
+
+    /// Like [`Connection::write`], for a `SELECT`.
+    pub async fn read(&self, sql: &'static str, params: &[&str]) -> Result<Vec<String>> {
+        self.query(QueryKind::Read, sql, params).await
+    }
+
+    async fn query(
+        &self,
+        kind: QueryKind,
+        sql: &'static str,
+        params: &[&str],
+    ) -> Result<Vec<String>> {
         let params = params.iter().map(|&param| param.to_owned()).collect();
-        self.execute(Command::Query { sql, params }).await
+        self.execute(Command::Query { kind, sql, params }).await
     }
 
     /// Adds a command to the [`backlog`], and waits for its reply.
