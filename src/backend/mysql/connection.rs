@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::error::{self, classify, server_code};
 use super::galera;
+use super::routing::on_primary;
 use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{BackendError, Result};
 
@@ -49,13 +50,18 @@ impl Connection {
     /// Returns whether other nodes of the server's cluster may accept writes too.
     pub async fn has_several_writers(&mut self) -> Result<bool> {
         Ok(galera::has_several_writers(
-            &self.query(galera::VARIABLES).await?,
+            &self.read(galera::VARIABLES).await?,
         ))
     }
 
     /// Returns the shortest recent response time, which ignores an occasional slow statement.
     pub fn round_trip_time(&self) -> Duration {
         self.response_times.into_iter().min().unwrap_or_default()
+    }
+
+    /// Runs a `SELECT` or `SHOW` and returns its rows.
+    pub async fn read<T: FromRow>(&mut self, sql: &str) -> Result<Vec<T>> {
+        self.query(&on_primary(sql)).await
     }
 
     /// Runs one or more statements and returns all their rows.

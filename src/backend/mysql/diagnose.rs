@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use mysql_async::Row;
 
 use super::galera;
+use super::routing::on_primary;
 use super::supervisor::Handle;
 use crate::protocol::{BackendError, Check, Result};
 
@@ -28,7 +29,7 @@ pub async fn run(worker: &Handle, verifies_server: bool) -> Result<Vec<Check>> {
         "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync%'",
         "SHOW SESSION STATUS LIKE 'Ssl_version'",
     ] {
-        for (name, value) in worker.query::<(String, Option<String>)>(sql.to_owned()).await? {
+        for (name, value) in worker.query::<(String, Option<String>)>(on_primary(sql)).await? {
             // MySQL 8.0.26 renamed the semisynchronous replication settings.
             let name = name
                 .to_lowercase()

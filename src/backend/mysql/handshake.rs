@@ -71,7 +71,7 @@ async fn configure(connection: &mut Connection, config: &Config) -> Result<(), O
     let sql = "SELECT CAST(@@read_only AS BINARY) IN ('0', 'OFF') AND NOT @@innodb_read_only,
         @@max_allowed_packet, @@version";
     let Some((true, max_packet, version)) =
-        connection.query::<(bool, usize, String)>(sql).await?.pop()
+        connection.read::<(bool, usize, String)>(sql).await?.pop()
     else {
         return Err(OpenError::ReadOnly);
     };

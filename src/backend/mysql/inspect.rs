@@ -66,7 +66,7 @@ async fn read_locks(
         SELECT lock_name, queue_order, CONCAT_WS(' ', 'waits', ticket, permits, permit_limit, owner)
         FROM lockwright_waiters WHERE {waiters}"
     );
-    let mut rows: Vec<(String, i64, String)> = connection.query(&sql).await?;
+    let mut rows: Vec<(String, i64, String)> = connection.read(&sql).await?;
     // Sorted here, because a large owner can exceed the server's sort buffer.
     rows.sort_unstable();
 

@@ -26,6 +26,7 @@ mod keys;
 mod poll;
 mod precondition;
 mod previous_session;
+mod routing;
 mod schema;
 mod ssl_mode;
 mod supervisor;
@@ -43,6 +44,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use self::config::Config;
 use self::jobs::{Call, Inspection, Listed, WorkItem};
 use self::keys::{Keys, literal};
+use self::routing::on_primary;
 use self::supervisor::Handle;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
@@ -232,7 +234,7 @@ impl Backend for MySqlBackend {
         let like = self.keys.qualify(pattern).replace(['!', '%'], "_").replace('*', "%");
         let like = literal(like);
         let sql = format!("SELECT name FROM lockwright_fenced WHERE name LIKE {like} ESCAPE '!'");
-        let keys: Vec<String> = self.worker.query(sql).await?;
+        let keys: Vec<String> = self.worker.query(on_primary(&sql)).await?;
         let selection = Selection::matching(pattern);
         let names = keys.iter().filter_map(|key| self.keys.lock_name(key));
         Ok(names.filter(|name| selection.includes(name)).map(str::to_owned).collect())

@@ -17,7 +17,7 @@ pub async fn replace(connection: &mut Connection, client_id: &str) -> Result<()>
     let suffix = client_id.rsplit('-').next().unwrap_or_default();
     let name = format!("'lockwright:{suffix}'");
     let register = |seconds| format!("SELECT GET_LOCK({name}, {seconds}) IS TRUE");
-    if connection.query::<bool>(&register(0)).await? == [true] {
+    if connection.read::<bool>(&register(0)).await? == [true] {
         return Ok(());
     }
     // The server refuses to kill session 0, or one that has just ended.
@@ -26,7 +26,7 @@ pub async fn replace(connection: &mut Connection, client_id: &str) -> Result<()>
     {
         return Err(classify(error));
     }
-    if connection.query::<bool>(&register(1)).await? == [true] {
+    if connection.read::<bool>(&register(1)).await? == [true] {
         return Ok(());
     }
     Err(BackendError::transient(

@@ -75,7 +75,7 @@ pub async fn prepare(connection: &mut Connection) -> Result<()> {
 
 /// Fails if another application's object has a name that lockwright needs.
 async fn missing_objects(connection: &mut Connection) -> Result<Vec<Object>> {
-    let existing: Vec<(String, bool)> = connection.query(EXISTING_OBJECTS).await?;
+    let existing: Vec<(String, bool)> = connection.read(EXISTING_OBJECTS).await?;
     let mut missing = Vec::new();
     for object in objects() {
         match existing.iter().find(|(name, _)| name == object.name) {
