@@ -227,7 +227,7 @@ impl Backend for PostgresBackend {
             SchemaVersion::V2 => "SELECT lockwright.inspect_v2($1)",
         };
         let pattern = self.keys.qualify(pattern);
-        let rows = self.connection.read(sql, &[&pattern]).await?;
+        let rows = self.connection.list(sql, &[&pattern]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 
@@ -237,7 +237,7 @@ impl Backend for PostgresBackend {
             return self.inspect_named(name).await;
         }
         let sql = "SELECT line FROM lockwright.inspect_v2($1) line WHERE line NOT LIKE 'waits %'";
-        let rows = self.connection.read(sql, &[&self.keys.qualify(name)]).await?;
+        let rows = self.connection.list(sql, &[&self.keys.qualify(name)]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 
@@ -252,7 +252,7 @@ impl Backend for PostgresBackend {
         }
         let sql = include_str!("../../../sql/inspect_named.v2.sql");
         let key = self.keys.qualify(name);
-        let rows = self.connection.read(sql, &[&key]).await?;
+        let rows = self.connection.list(sql, &[&key]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 

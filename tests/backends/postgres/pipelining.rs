@@ -1,4 +1,5 @@
-//! Statements overlap on a session of the client's own, and never behind a transaction pooler.
+//! Statements overlap on a session of the client's own. Behind a transaction pooler, they take turns
+//! unless the URL says otherwise.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -123,6 +124,13 @@ async fn read_body(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
     Ok(body)
 }
 
+/// Installs the schema in advance, because its text contains the words that tests search for.
+async fn server_with_schema() -> Result<Service> {
+    let server = Service::postgres();
+    Client::connect(server.url()).await?.close().await;
+    Ok(server)
+}
+
 async fn write_concurrently(client: &Client, count: usize) -> Result {
     let write = async |index| client.fenced(format!("value{index}")).set(1, "written").await;
     try_join_steadily((0..count).map(write)).await?;
@@ -206,7 +214,7 @@ async fn errors_cause_no_overlap_behind_a_pooler() -> Result {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn renewal_overtakes_a_backlog_behind_a_pooler() -> Result {
-    let server = Service::postgres();
+    let server = server_with_schema().await?;
     let (pool, tap) = (Service::pgbouncer(&server), Tap::default());
     let client = tap.connect(&pool, "lease=15s&unavailable_after=60s").await?;
     let guard = client.lock("held").await?;
@@ -217,6 +225,62 @@ async fn renewal_overtakes_a_backlog_behind_a_pooler() -> Result {
     assert!(renewals.iter().any(is_among_writes), "{renewals:?}");
     assert_eq!(tap.most_in_flight(), 1);
     Ok(guard.unlock().await?)
+}
+
+const LISTINGS: usize = 40;
+
+async fn list_concurrently(client: &Client) -> Result {
+    try_join_steadily((0..LISTINGS).map(|_| client.inspect("listed"))).await?;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn lock_request_overtakes_listings_behind_a_pooler() -> Result {
+    let server = server_with_schema().await?;
+    let (pool, tap) = (Service::pgbouncer(&server), Tap::default());
+    let client = tap.connect(&pool, "lease=10m&unavailable_after=60s").await?;
+    let lock = async {
+        eventually("a listing", || !tap.find("listed").is_empty()).await;
+        let listings_sent = tap.find("listed").len();
+        anyhow::Ok((listings_sent, client.lock("bystander").await?))
+    };
+    let ((), (listings_sent, _guard)) = tokio::try_join!(list_concurrently(&client), lock)?;
+
+    let request = tap.find("bystander")[0];
+    let listings_before = tap.find("listed").iter().filter(|&&listing| listing < request).count();
+    // The tap may not have seen the listing in flight, and a sweep may take the request's turn.
+    assert!(
+        listings_before <= listings_sent + 3,
+        "{listings_before} listings went first"
+    );
+    assert_eq!(tap.most_in_flight(), 1);
+    Ok(())
+}
+
+/// Otherwise the next holder could read the value before the write.
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn release_overtakes_listings_but_not_a_fenced_write() -> Result {
+    let server = server_with_schema().await?;
+    let (pool, tap) = (Service::pgbouncer(&server), Tap::default());
+    let client = tap.connect(&pool, "lease=10m&unavailable_after=60s").await?;
+    let guard = client.lock("held").await?;
+    let release = async {
+        eventually("a listing", || !tap.find("listed").is_empty()).await;
+        anyhow::Ok(guard.unlock().await?)
+    };
+    tokio::try_join!(
+        list_concurrently(&client),
+        write_concurrently(&client, 5),
+        release
+    )?;
+
+    let (writes, listings) = (tap.find("written"), tap.find("listed"));
+    let release = tap.find("release")[0];
+    assert!(writes.iter().all(|&write| write < release), "{writes:?}");
+    assert!(release < listings[LISTINGS - 1], "{listings:?}");
+    Ok(())
 }
 
 #[tokio::test]

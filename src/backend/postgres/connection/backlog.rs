@@ -1,8 +1,16 @@
 //! The requests that have not been sent yet, and the choice of the next statement.
 //!
-//! Requests are sent in order. Behind a pooler, each statement waits in the pooler's queue, so a
-//! long backlog could outlast a lease. There, every other statement may take renewals from anywhere
-//! in the backlog. The statements in between keep renewals from starving the rest.
+//! A pipeline takes the requests in order. Without one, a request would wait a round trip for each
+//! statement ahead of it, so there are two exceptions:
+//!
+//! * Every other statement may take renewals from anywhere in the backlog, which could otherwise
+//!   outlast a lease.
+//! * Listings get every other one of the remaining statements while anything else waits. Each
+//!   blocked cache write sends some, and they would hold up unrelated locks. A listing changes
+//!   nothing, so it can be overtaken, but it overtakes nothing itself.
+//!
+//! All other requests keep their order. If a release overtook a fenced write, the next holder could
+//! read the old value.
 
 use std::collections::{HashSet, VecDeque};
 use std::iter;
@@ -17,8 +25,10 @@ pub struct Backlog {
     waiting: VecDeque<QueuedCall>,
     /// The most requests in one statement.
     batch_size: usize,
-    /// Whether the latest statement was taken out of order.
+    /// Whether the latest statement took renewals out of order.
     renewals_went_first: bool,
+    /// Whether the latest of the other statements was a listing.
+    listing_went_last: bool,
 }
 
 impl Backlog {
@@ -31,6 +41,7 @@ impl Backlog {
                 SchemaVersion::V2 => MAX_BATCH_SIZE,
             },
             renewals_went_first: false,
+            listing_went_last: false,
         }
     }
 
@@ -51,32 +62,52 @@ impl Backlog {
 
     /// Takes as many of the oldest requests as can share a statement.
     pub fn next_in_order(&mut self) -> Option<Batch> {
-        while self.waiting.front().is_some_and(QueuedCall::is_obsolete) {
-            self.waiting.pop_front();
-        }
-        Batch::new(self.waiting.drain(..self.oldest_batch_len()).collect())
+        self.discard_obsolete();
+        self.take(self.oldest_batch(|_| true))
     }
 
-    /// Like [`Backlog::next_in_order`], but alternates with the renewals that it would leave behind.
-    pub fn next_favoring_renewals(&mut self) -> Option<Batch> {
-        let mut left_behind = self.waiting.iter().skip(self.oldest_batch_len());
-        let renewals = if !self.renewals_went_first && left_behind.any(QueuedCall::is_renewal) {
-            self.take_renewals()
+    /// Like [`Backlog::next_in_order`], with the exceptions for renewals and listings.
+    pub fn next_by_turns(&mut self) -> Option<Batch> {
+        self.discard_obsolete();
+        let others = self.oldest_batch(|job| !job.is_listing());
+        let is_listings_turn =
+            self.waiting.front()?.is_listing() && (!self.listing_went_last || others.is_empty());
+        let regular = if is_listings_turn { vec![0] } else { others };
+
+        let renewals = if !self.renewals_went_first && self.leaves_renewal_behind(&regular) {
+            self.take(self.renewals())
         } else {
             None
         };
         self.renewals_went_first = renewals.is_some();
-        renewals.or_else(|| self.next_in_order())
+        renewals.or_else(|| {
+            self.listing_went_last = is_listings_turn;
+            self.take(regular)
+        })
     }
 
-    fn oldest_batch_len(&self) -> usize {
-        let oldest = self.waiting.iter().take(self.batch_size);
-        let batchable = oldest.take_while(|job| job.is_batchable()).count();
-        batchable.max(1).min(self.waiting.len())
+    fn discard_obsolete(&mut self) {
+        while self.waiting.front().is_some_and(QueuedCall::is_obsolete) {
+            self.waiting.pop_front();
+        }
     }
 
-    /// A renewal changes only its own ticket, so it can overtake any request for another.
-    fn take_renewals(&mut self) -> Option<Batch> {
+    /// Returns the positions of as many of the oldest eligible requests as can share a statement.
+    fn oldest_batch(&self, is_eligible: fn(&QueuedCall) -> bool) -> Vec<usize> {
+        let eligible = self.waiting.iter().enumerate().filter(|(_, job)| is_eligible(job));
+        let oldest = eligible.take(self.batch_size);
+        let batchable = oldest.clone().take_while(|(_, job)| job.is_batchable()).count();
+        oldest.take(batchable.max(1)).map(|(position, _)| position).collect()
+    }
+
+    fn leaves_renewal_behind(&self, batch: &[usize]) -> bool {
+        let mut jobs = self.waiting.iter().enumerate();
+        jobs.any(|(position, job)| job.is_renewal() && !batch.contains(&position))
+    }
+
+    /// Returns the positions of a batch of renewals. A renewal changes only its own ticket, so it
+    /// can overtake any request for another.
+    fn renewals(&self) -> Vec<usize> {
         let (mut overtaken, mut positions) = (HashSet::new(), Vec::new());
         for (position, job) in self.waiting.iter().enumerate() {
             if positions.len() == self.batch_size {
@@ -88,9 +119,14 @@ impl Backlog {
                 overtaken.extend(job.tickets());
             }
         }
+        positions
+    }
+
+    /// Removes the requests at `positions`, which must be in ascending order.
+    fn take(&mut self, positions: Vec<usize>) -> Option<Batch> {
         let positions = positions.into_iter().enumerate();
-        let renewals = positions.filter_map(|(taken, at)| self.waiting.remove(at - taken));
-        Batch::new(renewals.collect())
+        let jobs = positions.filter_map(|(taken, at)| self.waiting.remove(at - taken));
+        Batch::new(jobs.collect())
     }
 }
 
@@ -99,44 +135,92 @@ mod tests {
     use tokio::sync::mpsc::unbounded_channel;
     use tokio::sync::oneshot;
 
+    use super::super::batch::QueryKind::{self, Listing, Read, Write};
     use super::super::batch::{Command, LockCall};
     use super::*;
     use crate::protocol::Operation::{self, Acquire, Release, Renew, Transfer};
     use crate::protocol::Request;
 
-    /// Returns the ticket numbers in each statement that a pooler receives.
-    async fn statements(calls: impl IntoIterator<Item = (Operation, usize)>) -> Vec<Vec<usize>> {
+    fn lock(operation: Operation, number: usize) -> Command {
+        let request = Request::for_ticket("a", &format!("b:{number}"));
+        Command::Lock(LockCall::new(operation, "a".to_owned(), &request))
+    }
+
+    fn query(kind: QueryKind, number: usize) -> Command {
+        Command::Query {
+            kind,
+            sql: "",
+            params: vec![format!("b:{number}")],
+        }
+    }
+
+    /// Returns the numbers of the commands in each statement that a pooler receives.
+    async fn statements(commands: impl IntoIterator<Item = Command>) -> Vec<Vec<usize>> {
         let (jobs, incoming) = unbounded_channel();
-        for (operation, number) in calls {
-            let request = Request::for_ticket("a", &format!("b:{number}"));
-            let command = Command::Lock(LockCall::new(operation, "a".to_owned(), &request));
+        for command in commands {
             assert!(jobs.send(QueuedCall::new(command, oneshot::channel().0)).is_ok());
         }
         let mut backlog = Backlog::new(incoming, SchemaVersion::V2);
         backlog.fill().await;
-        let number = |job: &QueuedCall| job.tickets().next().unwrap()[2..].parse().unwrap();
-        iter::from_fn(|| backlog.next_favoring_renewals())
+        let number = |job: &QueuedCall| {
+            job.params().find_map(|param| param.strip_prefix("b:")?.parse().ok()).unwrap()
+        };
+        iter::from_fn(|| backlog.next_by_turns())
             .map(|batch| batch.jobs().iter().map(number).collect())
             .collect()
     }
 
     #[tokio::test]
     async fn requests_that_fit_one_statement_keep_their_order() {
-        let sent = statements([(Acquire, 0), (Renew, 1), (Release, 2)]).await;
+        let sent = statements([lock(Acquire, 0), lock(Renew, 1), lock(Release, 2)]).await;
         assert_eq!(sent, [[0, 1, 2]]);
     }
 
     #[tokio::test]
     async fn renewals_alternate_with_the_oldest_requests() {
-        let transfers = (0..3).map(|number| (Transfer, number));
-        let sent = statements(transfers.chain((3..100).map(|number| (Renew, number)))).await;
+        let transfers = (0..3).map(|number| lock(Transfer, number));
+        let sent = statements(transfers.chain((3..100).map(|number| lock(Renew, number)))).await;
         let expected = [3..51, 0..1, 51..99, 1..2, 99..100, 2..3].map(Vec::from_iter);
         assert_eq!(sent, expected);
     }
 
     #[tokio::test]
     async fn renewal_does_not_overtake_a_request_for_its_ticket() {
-        let sent = statements([(Transfer, 0), (Release, 1), (Renew, 1), (Renew, 2)]).await;
+        let others = [lock(Transfer, 0), lock(Release, 1)];
+        let sent = statements(others.into_iter().chain([lock(Renew, 1), lock(Renew, 2)])).await;
         assert_eq!(sent, [vec![2], vec![0], vec![1, 1]]);
+    }
+
+    #[tokio::test]
+    async fn listings_alternate_with_the_requests_behind_them() {
+        let listings = (0..4).map(|number| query(Listing, number));
+        let sent = statements(listings.chain((4..100).map(|number| lock(Acquire, number)))).await;
+        let expected = [0..1, 4..52, 1..2, 52..100, 2..3, 3..4].map(Vec::from_iter);
+        assert_eq!(sent, expected);
+    }
+
+    #[tokio::test]
+    async fn release_overtakes_only_listings() {
+        for kind in [Write, Read] {
+            let listings = (0..3).map(|number| query(Listing, number));
+            let sent = statements(listings.chain([query(kind, 3), lock(Release, 4)])).await;
+            assert_eq!(sent, [[0], [3], [1], [4], [2]]);
+        }
+    }
+
+    #[tokio::test]
+    async fn listing_overtakes_nothing() {
+        let earlier = [query(Write, 0), lock(Release, 1)];
+        let sent = statements(earlier.into_iter().chain([query(Listing, 2)])).await;
+        assert_eq!(sent, [[0], [1], [2]]);
+    }
+
+    #[tokio::test]
+    async fn renewals_take_no_turn_from_the_requests_behind_listings() {
+        let listings = (0..2).map(|number| query(Listing, number));
+        let renewals = (3..147).map(|number| lock(Renew, number));
+        let sent = statements(listings.chain([lock(Transfer, 2)]).chain(renewals)).await;
+        let expected = [3..51, 0..1, 51..99, 2..3, 99..147, 1..2].map(Vec::from_iter);
+        assert_eq!(sent, expected);
     }
 }

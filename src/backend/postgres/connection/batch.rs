@@ -24,10 +24,12 @@ pub enum Command {
     },
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub enum QueryKind {
     Write,
     Read,
+    /// A read of holders and waiters.
+    Listing,
 }
 
 pub struct LockCall {
@@ -96,6 +98,10 @@ impl QueuedCall {
             && self.is_batchable()
     }
 
+    pub fn is_listing(&self) -> bool {
+        matches!(&self.command, Command::Query { kind, .. } if *kind == QueryKind::Listing)
+    }
+
     /// A cancelled request is not repeated, because it could arrive after its own release.
     pub fn is_obsolete(&self) -> bool {
         self.is_repeated && self.reply.is_closed()
@@ -111,7 +117,7 @@ impl QueuedCall {
         positions.iter().filter_map(|&position| self.params().nth(position))
     }
 
-    fn params(&self) -> impl Iterator<Item = &str> {
+    pub fn params(&self) -> impl Iterator<Item = &str> {
         let (Command::Lock(LockCall { params, .. }) | Command::Query { params, .. }) =
             &self.command;
         params.iter().map(String::as_str)
@@ -121,7 +127,9 @@ impl QueuedCall {
         let result = match (&self.command, schema) {
             (Command::Query { kind, sql, params }, _) => match kind {
                 QueryKind::Write => executor.query(sql, params).await,
-                QueryKind::Read => executor.query(&on_primary(sql), params).await,
+                QueryKind::Read | QueryKind::Listing => {
+                    executor.query(&on_primary(sql), params).await
+                }
             },
             (Command::Lock(call), SchemaVersion::V1) => {
                 executor.query(&on_primary(LOCK_V1), &call.params).await

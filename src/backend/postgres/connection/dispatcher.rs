@@ -135,7 +135,7 @@ impl<'a> Dispatcher<'a> {
             while let Some(batch) = self.backlog.next_in_order() {
                 self.send_batch(batch);
             }
-        } else if let Some(batch) = self.backlog.next_favoring_renewals() {
+        } else if let Some(batch) = self.backlog.next_by_turns() {
             self.send_batch(batch);
         }
     }

@@ -84,6 +84,11 @@ impl Connection {
         self.query(QueryKind::Read, sql, params).await
     }
 
+    /// Like [`Connection::read`], for a listing of locks, which later requests may overtake.
+    pub async fn list(&self, sql: &'static str, params: &[&str]) -> Result<Vec<String>> {
+        self.query(QueryKind::Listing, sql, params).await
+    }
+
     async fn query(
         &self,
         kind: QueryKind,
