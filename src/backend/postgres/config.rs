@@ -37,6 +37,7 @@ pub const OPTIONS: &[&str] = &[
     "gssencmode",
     "sslnegotiation",
     "pgbouncer",
+    "pipeline",
 ];
 
 pub struct Config {
@@ -50,6 +51,8 @@ pub struct Config {
     connect_timeout: Option<Duration>,
     /// The URL states that no pooler shares the session with other clients.
     pub has_own_session: bool,
+    /// Whether statements may overlap. By default, they do unless the session is shared.
+    pub pipeline: Option<bool>,
     pub client_id: String,
 }
 
@@ -78,6 +81,7 @@ impl Config {
         let connect_timeout = take_connect_timeout(url)?;
         // Prisma's name for a transaction pooler.
         let is_pooled = url.take_bool("pgbouncer")?;
+        let pipeline = url.take_bool("pipeline")?;
         take_redundant_options(url)?;
         let startup = take_startup_options(url, &options.client_id)?;
         Ok(Self {
@@ -88,6 +92,7 @@ impl Config {
             policy: ConnectionPolicy::for_lease(options.lease),
             connect_timeout,
             has_own_session: is_pooled == Some(false),
+            pipeline,
             client_id: options.client_id.clone(),
         })
     }

@@ -75,9 +75,14 @@ fn transport(session: SessionInfo) -> Check {
     } else if !session.is_shared {
         "through a pooler, proxy or NAT"
     } else {
-        "through a pooler, without notifications or pipelining (if it pools by session, set pgbouncer=false)"
+        "through a pooler, without notifications (if it pools by session, set pgbouncer=false)"
     };
-    Passed(format!("connected {route}, {encryption}"))
+    let pipelining = if session.is_pipelined {
+        "with pipelining"
+    } else {
+        "sending one statement at a time"
+    };
+    Passed(format!("connected {route}, {encryption}, {pipelining}"))
 }
 
 impl Facts<'_> {

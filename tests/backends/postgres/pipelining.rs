@@ -285,6 +285,47 @@ async fn release_overtakes_listings_but_not_a_fenced_write() -> Result {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
+async fn option_enables_pipelining_without_listening() -> Result {
+    let server = Service::postgres();
+    let (pool, tap) = (Service::pgbouncer(&server), Tap::default());
+    let client = tap.connect(&pool, "pipeline=true").await?;
+    tap.is_paused.send_replace(true);
+    tokio::select! {
+        result = write_concurrently(&client, 3) => panic!("finished early: {result:?}"),
+        () = eventually("a full pipeline", || tap.most_in_flight() >= 3) => {}
+    }
+    assert!(tap.find("LISTEN").is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn option_disables_pipelining_but_not_listening() -> Result {
+    let (server, tap) = (Service::postgres(), Tap::default());
+    let client = tap.connect(&server, "pipeline=false").await?;
+    write_concurrently(&client, 5).await?;
+    assert_eq!(tap.most_in_flight(), 1);
+    assert!(!tap.find("LISTEN").is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn invalid_option_is_explained() -> Result {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    for (option, explanation) in [
+        ("pipeline=3", "`pipeline`: expected true or false"),
+        ("pipelined=true", "did you mean `pipeline`?"),
+        ("pipeline=on&pipeline=off", "sets `pipeline` more than once"),
+    ] {
+        let url = format!("postgres://{}/d?{option}", listener.local_addr()?);
+        let error = Client::connect(url).await.expect_err(option);
+        assert!(error.to_string().contains(explanation), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn own_session_is_pipelined() -> Result {
     let server = Service::postgres();
     let pool = Service::pgbouncer(&server);

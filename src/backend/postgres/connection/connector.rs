@@ -139,6 +139,7 @@ impl Connector {
                 is_direct: is_same_process
                     && status.client_port == socket.local_port.map(i32::from),
                 is_shared,
+                is_pipelined: self.config.pipeline.unwrap_or(!is_shared),
                 is_unix_socket: matches!(address, Peer::Unix(_)),
                 is_encrypted: socket.is_encrypted(),
                 verifies_server: self.config.encryption.verifies_server(),

@@ -2,9 +2,9 @@
 //!
 //! A lone request is sent at once. Requests that arrive while the pipeline is full are batched.
 //!
-//! Behind a transaction pooler, only one statement is in flight. A pooler can take the end of one
-//! statement for the end of the client's turn, and pass the session on with half of the next one in
-//! it. PgBouncer 1.18 then blocks that session for every application.
+//! Behind a transaction pooler, only one statement is in flight, unless the URL sets `pipeline`. A
+//! pooler can take the end of one statement for the end of the client's turn, and pass the session
+//! on with half of the next one in it. PgBouncer 1.18 then blocks that session for every application.
 //!
 //! A statement belongs to the dispatcher and not to its callers, so cancelling a request does not
 //! make room for another. A timeout ends the connection.
@@ -28,8 +28,7 @@ use crate::backend::postgres::executor::Executor;
 use crate::backend::postgres::routing::on_primary;
 use crate::protocol::{BackendError, Event};
 
-/// On a session of the client's own, the whole backlog is sent whenever fewer statements than this
-/// are in flight.
+/// With pipelining, the whole backlog is sent whenever fewer statements than this are in flight.
 const PIPELINE_DEPTH: usize = 3;
 
 /// How long a reply may take before cached values stop being served. The connection stays open.
@@ -93,10 +92,10 @@ impl<'a> Dispatcher<'a> {
     /// server stops accepting writes.
     pub async fn run(&mut self, policy: &ConnectionPolicy) -> BackendError {
         let executor = self.executor;
-        let depth = if self.session.info.is_shared {
-            1
-        } else {
+        let depth = if self.session.info.is_pipelined {
             PIPELINE_DEPTH
+        } else {
+            1
         };
         loop {
             let pending = self.in_flight.len();
@@ -131,7 +130,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     fn send_backlog(&mut self) {
-        if !self.session.info.is_shared {
+        if self.session.info.is_pipelined {
             while let Some(batch) = self.backlog.next_in_order() {
                 self.send_batch(batch);
             }

@@ -26,8 +26,10 @@ pub struct SessionInfo {
     /// Whether the server sees this client's own socket. If not, a pooler may drop notifications.
     pub is_direct: bool,
     /// Whether a pooler may give the session to other applications between statements. The client
-    /// then neither listens nor pipelines.
+    /// then does not listen.
     pub is_shared: bool,
+    /// Whether a statement may be sent before the previous one has finished.
+    pub is_pipelined: bool,
     pub is_unix_socket: bool,
     pub is_encrypted: bool,
     /// Whether a TLS handshake checks the server's certificate.
