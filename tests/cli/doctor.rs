@@ -8,7 +8,7 @@ use crate::Result;
 use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
 use crate::support::cluster::Cluster;
-use crate::support::proxy::Proxy;
+use crate::support::proxy::{Fault, Proxy};
 use crate::support::sentinel::{Sentinel, start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
@@ -87,6 +87,21 @@ async fn reports_an_unreachable_redlock_server() -> Result {
     let outcome = fixture.run(&format!("doctor --url redlock://{hosts}")).await?;
     outcome.assert_code(1).assert_stdout("refused");
     assert_eq!(outcome.stdout.matches("FAIL").count(), 1, "{outcome:?}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn fails_if_notifications_are_lost() -> Result {
+    let fixture = Fixture::new().await?;
+    let proxy = Proxy::to(fixture.server.port());
+    proxy.inject("$7\r\nmessage\r\n", Fault::Drop, usize::MAX);
+    fixture
+        .run(&format!("doctor --url {}", proxy.url()))
+        .await?
+        .assert_code(1)
+        .assert_stdout("FAIL  latency")
+        .assert_stdout("waiters are not notified");
     Ok(())
 }
 

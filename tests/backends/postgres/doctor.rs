@@ -57,3 +57,19 @@ async fn doctor_reports_unsafe_settings_to_an_unprivileged_role() -> Result {
     )
     .await
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn doctor_warns_of_slow_handoffs_behind_a_pooler() -> Result {
+    let server = Service::postgres();
+    let pool = Service::pgbouncer(&server);
+    let output = Command::new(env!("CARGO_BIN_EXE_lockwright"))
+        .args(["doctor", "--url", &pool.url()])
+        .output()
+        .await?;
+    let report = String::from_utf8(output.stdout)?;
+    assert_eq!(output.status.code(), Some(0), "{report}");
+    assert!(report.contains("WARN  latency"), "{report}");
+    assert!(report.contains("one statement at a time"), "{report}");
+    Ok(())
+}

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockwright::cli_support::backend_name;
 use tokio::time::Instant;
 
 use super::finding::Finding;
@@ -21,6 +22,14 @@ struct Latency {
     handoff: Duration,
 }
 
+/// Whether a healthy deployment of the backend delivers notifications.
+#[derive(Clone, Copy)]
+enum Notifications {
+    Always,
+    /// PostgreSQL is supported behind a transaction pooler, where waiters poll.
+    UnlessPooled,
+}
+
 pub async fn check(probe: Probe<'_>) -> Finding {
     let started = Instant::now();
     let mut samples = Vec::new();
@@ -36,11 +45,17 @@ pub async fn check(probe: Probe<'_>) -> Finding {
         samples.sort_by_key(field);
         field(&samples[samples.len() / 2])
     };
-    rate(&Latency {
+    let latency = Latency {
         round_trip: median(|sample| sample.round_trip),
         uncontended: median(|sample| sample.uncontended),
         handoff: median(|sample| sample.handoff),
-    })
+    };
+    let notifications = if backend_name(probe.holder).starts_with("PostgreSQL") {
+        Notifications::UnlessPooled
+    } else {
+        Notifications::Always
+    };
+    rate(&latency, notifications)
 }
 
 async fn measure(probe: &Probe<'_>) -> Result<Latency> {
@@ -60,7 +75,7 @@ async fn measure(probe: &Probe<'_>) -> Result<Latency> {
     })
 }
 
-fn rate(latency: &Latency) -> Finding {
+fn rate(latency: &Latency, notifications: Notifications) -> Finding {
     let summary = format!(
         "latency: round trip {:.1?}, uncontended lock and unlock {:.1?}, handoff {:.1?}",
         latency.round_trip, latency.uncontended, latency.handoff
@@ -68,9 +83,16 @@ fn rate(latency: &Latency) -> Finding {
     // A handoff is a release and an acquire. The rest is the time it took to wake the waiter.
     let wakeup = latency.handoff.saturating_sub(latency.uncontended);
     if wakeup >= MISSED_WAKEUP {
-        Finding::fail(
-            summary + " (waiters are not notified: check pub/sub on the server and any proxy)",
-        )
+        match notifications {
+            Notifications::Always => Finding::fail(
+                summary + " (waiters are not notified: check pub/sub on the server and any proxy)",
+            ),
+            Notifications::UnlessPooled => Finding::warn(
+                summary
+                    + " (waiters are not notified: that is normal behind a transaction pooler, \
+                       where the URL must not set pgbouncer=false)",
+            ),
+        }
     } else if latency.round_trip >= SLOW_ROUND_TRIP {
         Finding::warn(summary + " (run clients closer to the backend)")
     } else if wakeup >= SLOW_WAKEUP {
@@ -86,18 +108,22 @@ mod tests {
     use crate::doctor::finding::Status;
 
     #[test]
-    fn distance_is_a_warning_and_a_missed_notification_is_a_failure() {
-        for (round_trip, handoff, status) in [
-            (1, 2, Status::Ok),
-            (1, 100, Status::Warning),
-            (400, 900, Status::Warning),
-            (1, 1500, Status::Failure),
+    fn missed_notification_is_a_failure_unless_a_pooler_can_explain_it() {
+        use Notifications::{Always, UnlessPooled};
+        for (round_trip, handoff, notifications, status) in [
+            (1, 2, Always, Status::Ok),
+            (1, 100, Always, Status::Warning),
+            (400, 900, Always, Status::Warning),
+            (1, 1500, Always, Status::Failure),
+            (1, 2, UnlessPooled, Status::Ok),
+            (1, 1500, UnlessPooled, Status::Warning),
         ] {
-            let finding = rate(&Latency {
+            let latency = Latency {
                 round_trip: Duration::from_millis(round_trip),
                 uncontended: Duration::from_millis(2 * round_trip),
                 handoff: Duration::from_millis(handoff),
-            });
+            };
+            let finding = rate(&latency, notifications);
             assert_eq!(finding.status, status, "{finding}");
         }
     }
