@@ -1,4 +1,10 @@
 //! Removes what `.env` files, secret files and copying add to a URL.
+//!
+//! Quotes, line endings, a byte order mark and whitespace around a URL are ignored. The exception is
+//! a URL that needs no other cleaning and ends in a value of which whitespace can be a part:
+//!
+//! * Trailing spaces are kept after a file path or a PostgreSQL database.
+//! * All trailing whitespace is kept after a ZooKeeper path, a memory name or `sentinel_password`.
 
 use super::scheme::{BackendKind, Topology, Transport};
 

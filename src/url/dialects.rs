@@ -1,4 +1,7 @@
 //! Translates the URL forms of other clients, such as Lettuce, fred, redis-py and libpq.
+//!
+//! Other spellings of a scheme are in [`super::scheme`], and those of SQL hosts and sockets in
+//! `sql_hosts`. MySQL's names for the TLS options are in that backend.
 
 use super::irrelevant::is_irrelevant;
 use super::scheme::{BackendKind, Topology, Transport};

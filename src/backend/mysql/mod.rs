@@ -7,6 +7,7 @@
 //! * A transaction starts and ends within one statement, so a paused client holds no row lock.
 //! * A client has one session at a time. An abandoned request cannot overtake a later one, and
 //!   sessions do not accumulate while the server stalls.
+//! * Polls write nothing. A waiting client writes one heartbeat every sixth of a lease.
 //! * A hold is tied to its lease and not to the session, so it survives a reconnect.
 //!
 //! Start with `sql/mysql/README.md`, then `worker.rs`.

@@ -1,4 +1,7 @@
 //! The URL option `ssl-mode`, which is parsed even in a build without TLS.
+//!
+//! The backend also accepts the spellings of other drivers: `sslMode`, `ssl=true`, `tls=true` and
+//! `sslaccept=strict`, and `ssl-ca`, `ssl-cert` and `ssl-key` for the files.
 
 use crate::error::ConnectError;
 use crate::url::Url;

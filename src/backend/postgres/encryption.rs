@@ -1,7 +1,9 @@
 //! Decides from a URL whether connections use TLS, and how the server is verified.
 //!
 //! `sslmode` has its libpq meaning. Without it, any other TLS option makes TLS mandatory, so that a
-//! URL that names a certificate never falls back to plaintext by default.
+//! URL that names a certificate never falls back to plaintext by default. That is stricter than
+//! libpq. As there, `sslmode` and the certificates apply only to the URL's TCP hosts, and
+//! `channel_binding=require` fails on a Unix socket.
 
 use tokio_postgres::config::ChannelBinding;
 

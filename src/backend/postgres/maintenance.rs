@@ -1,7 +1,8 @@
 //! Background work: sweeping expired rows, and polling for notifications that a pooler drops.
 //!
 //! A client sweeps when it connects, and then every two leases, up to [`MAX_SWEEP_INTERVAL`].
-//! Behind a pooler, it polls for its holds every [`POLL_INTERVAL`].
+//! Behind a pooler, it polls for its holds every [`POLL_INTERVAL`]. It assumes one whenever the
+//! server sees a different client port than its own, which includes NAT and TCP proxies.
 //!
 //! A client without holds or requests sends nothing, so it does not keep a serverless database busy.
 
