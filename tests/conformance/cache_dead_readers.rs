@@ -8,7 +8,7 @@ use lockwright::{Cache, Cached, Client};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::cache_support::try_get;
+use crate::caches::try_get;
 use crate::harness::Backend;
 use crate::support::time::with_timeout;
 use crate::{MILLI, Result, SECOND};

@@ -3,23 +3,28 @@
 //! There is one module per primitive. A case is an `async fn(&Backend) -> Result` that uses only
 //! the public API. Start at [`matrix`], which lists the cases and backends and generates a test for
 //! each pair. No pair is skipped: a backend that lacks a feature must refuse it with an error.
+//! Tests that need no particular backend are in `tests/engine`.
 //!
 //! Filter by backend or primitive: `cargo test --test conformance memory::rw_lock`. The
 //! backends that need a server also need `-- --include-ignored`.
 
 use std::time::Duration;
 
+#[path = "../support/caches.rs"]
+mod caches;
 #[path = "../support/clients.rs"]
 mod clients;
+#[path = "../support/harness.rs"]
 mod harness;
-mod matrix;
-mod runner;
+#[path = "../support/outage.rs"]
+mod outage;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod matrix;
+mod runner;
+
 mod admin;
-#[cfg(feature = "postgres")]
-mod advisory_locks;
 mod blocked_workers;
 mod cache_bounds;
 mod cache_dead_readers;
@@ -28,10 +33,8 @@ mod cache_entries;
 mod cache_keys;
 mod cache_loads;
 mod cache_pages;
-mod cache_read_through;
 mod cache_refresh;
 mod cache_single;
-mod cache_support;
 mod cache_weights;
 mod cache_writers;
 mod cancellation;
@@ -42,28 +45,19 @@ mod election;
 mod exit;
 mod fail_fast;
 mod fair_lock;
-mod faults;
 mod fenced;
-mod handoff;
 mod identity;
 mod keep_for;
 mod label;
 mod lease;
-mod limits;
 mod lock;
 mod mixed_locks;
 mod multi_lock;
-mod nested_guards;
 mod permits;
-mod progress;
-mod public_types;
-mod recursion;
 mod reentrancy;
-mod runtime;
 mod rw_lock;
 mod scoped;
 mod semaphore;
-mod slot_limits;
 mod slots;
 mod to_completion;
 

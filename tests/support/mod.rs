@@ -8,7 +8,8 @@
 //! [`time`], and for a workload with [`progress`].
 //!
 //! These modules do not use lockwright, so they observe it independently. Helpers that need a
-//! `Client` are in `clients.rs`, which test binaries include separately.
+//! `Client` are in `caches.rs`, `clients.rs`, `harness.rs` and `outage.rs`, which test binaries
+//! include separately.
 #![allow(dead_code, reason = "each test binary uses a subset of the fixtures")]
 
 pub mod cluster;

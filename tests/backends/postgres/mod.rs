@@ -2,6 +2,7 @@
 //!
 //! The submodules test one guarantee each, and share the helpers in [`database`].
 
+mod advisory_locks;
 mod connecting;
 mod database;
 #[cfg(feature = "cli")]

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use lockwright::{LockError, Owner};
 use tokio::time::timeout;
 
-use crate::cache_support::{setup, timed};
+use crate::caches::{setup, timed};
 use crate::{Result, SECOND};
 
 #[tokio::test(start_paused = true)]

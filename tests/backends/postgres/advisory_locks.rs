@@ -6,7 +6,7 @@ use tokio_postgres::{Client as Session, NoTls};
 
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
-use crate::{Result, SECOND};
+use crate::{MILLI, Result};
 
 const UPDATE: &str = "UPDATE device SET uses = uses + 1";
 
@@ -58,7 +58,7 @@ async fn postgres_breaks_a_deadlock_only_with_its_own_locks() -> Result {
     lock_first.batch_execute(&format!("BEGIN; {}", guard.fence()?)).await?;
     let update = lock_first.batch_execute(UPDATE);
     let give_up = async {
-        let result = client.lock("user:7").timeout(SECOND).await;
+        let result = client.lock("user:7").timeout(1000 * MILLI).await;
         assert!(
             matches!(result, Err(LockError::TimedOut { .. })),
             "{result:?}"

@@ -1,18 +1,19 @@
 //! What the tests of caches share. Those that need no server run in virtual time.
+#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::future::ready;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::FutureExt;
 use lockwright::{Cache, Client, LoadError, LockError};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::Backend;
-use crate::{HOUR, Result};
+use crate::{HOUR, MILLI, Result};
 
 pub type Lookup = std::result::Result<Arc<u32>, LoadError<LockError>>;
 
@@ -74,5 +75,35 @@ pub async fn queue_length(client: &Client, name: &str) -> u64 {
     tokio::select! {
         _ = read.lock() => 0,
         Some(ahead) = reports.recv() => ahead,
+    }
+}
+
+/// A typed key.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Id(pub u32, pub u32);
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "{}-{}", self.0, self.1)
+    }
+}
+
+pub fn cached(cache: &Cache<u32>, key: &str) -> Option<u32> {
+    cache.get_if_cached(key).as_deref().copied()
+}
+
+/// Repeats a lookup until its load runs. The sender then makes that load return.
+pub async fn start_refresh(cache: &Cache<u32>, key: &str) -> Result<oneshot::Sender<u32>> {
+    loop {
+        let ((start, started), (finish, finished)) = (oneshot::channel(), oneshot::channel());
+        let refresh = async move {
+            let _ = start.send(());
+            finished.await
+        };
+        assert_eq!(*cache.get_with(key, || refresh).await?, 1);
+        if started.await.is_ok() {
+            return Ok(finish);
+        }
+        sleep(10 * MILLI).await;
     }
 }

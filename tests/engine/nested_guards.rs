@@ -1,4 +1,4 @@
-//! How re-entry combines with other features. These rules are the engine's, so memory suffices.
+//! How re-entry combines with other features.
 
 use futures_util::future::join_all;
 use lockwright::{LockError, Owner, block_on};

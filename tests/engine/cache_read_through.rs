@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use lockwright::LockError;
 use tokio::time::sleep;
 
-use crate::cache_support::{Counter, get, setup, timed};
+use crate::caches::{Counter, get, setup, timed};
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

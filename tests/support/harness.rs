@@ -1,4 +1,5 @@
-//! The backend handle that every case receives, and helpers shared between cases.
+//! The backend handle that every conformance case receives, and helpers for tests that use one.
+#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;

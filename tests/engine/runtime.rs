@@ -1,5 +1,4 @@
-//! Executors, runtime shutdown and threads. These tests manage their own runtimes, so they are
-//! outside the matrix.
+//! Executors, runtime shutdown and threads. These tests manage their own runtimes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};

@@ -1,0 +1,84 @@
+//! Cuts one client off from its servers, for the tests of `fail_fast`.
+#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
+
+use futures_util::FutureExt;
+use lockwright::{Client, Faults, LockError};
+use tokio::time::sleep;
+
+use crate::harness::Backend;
+use crate::support::proxy::Proxy;
+use crate::support::time::with_timeout;
+use crate::{HOUR, MILLI, Result};
+
+/// A client that would otherwise wait out any outage, and the means to cause one.
+pub struct Outage {
+    pub client: Client,
+    pub faults: Option<Faults>,
+    pub proxies: Vec<Proxy>,
+}
+
+impl Outage {
+    pub async fn prepare(backend: &Backend) -> Result<Self> {
+        let (mut proxies, url) = (Vec::new(), backend.url());
+        let mut parts = url.split("127.0.0.1:");
+        let mut url = parts.next().unwrap().to_owned();
+        for part in parts {
+            let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
+            let proxy = Proxy::to(part[..part.len() - rest.len()].parse()?);
+            url += &format!("127.0.0.1:{}{rest}", proxy.port());
+            proxies.push(proxy);
+        }
+        let client = Client::connect(url).unavailable_after(HOUR).await?;
+        let faults = client.faults().ok();
+        Ok(Self {
+            client,
+            faults,
+            proxies,
+        })
+    }
+
+    pub fn start(&self) {
+        self.faults.iter().for_each(Faults::start_outage);
+        for proxy in &self.proxies {
+            proxy.refuse(true);
+            proxy.disconnect();
+        }
+    }
+
+    /// Returns once the client knows of the outage.
+    pub async fn start_and_notice(&self) {
+        self.start();
+        let probe = self.client.lock("probe").fail_fast();
+        with_timeout("the outage", async { while probe.lock().await.is_ok() {} }).await;
+    }
+
+    pub async fn end(&self) {
+        self.faults.iter().for_each(Faults::end_outage);
+        self.proxies.iter().for_each(|proxy| proxy.refuse(false));
+        let probe = self.client.lock("probe").fail_fast();
+        with_timeout("the reconnect", async {
+            while probe.lock().await.is_err() {
+                sleep(5 * MILLI).await;
+            }
+        })
+        .await;
+    }
+}
+
+pub async fn work<T>(_: T) -> std::result::Result<(), LockError> {
+    Ok(())
+}
+
+#[track_caller]
+pub fn assert_unavailable<T: std::fmt::Debug>(result: std::result::Result<T, LockError>) {
+    assert!(
+        matches!(result, Err(LockError::Unavailable(_))),
+        "{result:?}"
+    );
+}
+
+/// Fails unless the first poll is enough, which rules out any request or timer.
+#[track_caller]
+pub fn at_once<F: Future>(future: F) -> F::Output {
+    tokio::task::unconstrained(future).now_or_never().expect("no wait")
+}
