@@ -1,7 +1,4 @@
 //! `fail_fast`. Each case cuts one client off from its servers.
-//!
-//! The matrix cannot run these, because a cluster and Sentinel lead a client past its proxies.
-//! `tests/redis/fail_fast.rs` has those two.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,9 +10,7 @@ use tokio::time::sleep;
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{Backend, spawn_waiter};
 use crate::outage::{Outage, assert_unavailable, at_once, work};
-use crate::runner::{Runner, Setup};
 use crate::support::proxy::Direction;
-use crate::support::service::Service;
 use crate::support::time::{with_timeout, within};
 use crate::{HOUR, MILLI, Result, SECOND};
 
@@ -37,7 +32,7 @@ fn kinds(backend: &Backend, client: &Client) -> [Lock; 9] {
     ]
 }
 
-async fn every_acquire_fails_at_once(backend: &Backend) -> Result {
+pub async fn every_acquire_fails_at_once(backend: &Backend) -> Result {
     let outage = Outage::prepare(backend).await?;
     let client = &outage.client;
     outage.start_and_notice().await;
@@ -69,7 +64,7 @@ async fn every_acquire_fails_at_once(backend: &Backend) -> Result {
     Ok(())
 }
 
-async fn waiters_fail_and_leave_the_queue(backend: &Backend) -> Result {
+pub async fn waiters_fail_and_leave_the_queue(backend: &Backend) -> Result {
     let (outage, other) = (Outage::prepare(backend).await?, backend.client().await);
     let client = &outage.client;
     let (held, held_locally) = (
@@ -100,7 +95,7 @@ async fn waiters_fail_and_leave_the_queue(backend: &Backend) -> Result {
     Ok(())
 }
 
-async fn finished_work_leaves_its_release_to_the_background(backend: &Backend) -> Result {
+pub async fn finished_work_leaves_its_release_to_the_background(backend: &Backend) -> Result {
     let (outage, other) = (Outage::prepare(backend).await?, backend.client().await);
     let lock = |name| outage.client.lock(name).fail_fast();
     let (unlocked, blocking) = (lock("unlocked").await?, lock("blocking").await?);
@@ -136,7 +131,7 @@ async fn finished_work_leaves_its_release_to_the_background(backend: &Backend) -
     Ok(())
 }
 
-async fn hung_server_is_noticed_within_the_response_timeout(backend: &Backend) -> Result {
+pub async fn hung_server_is_noticed_within_the_response_timeout(backend: &Backend) -> Result {
     let outage = Outage::prepare(backend).await?;
     let lock = |name| outage.client.lock(name).fail_fast();
     let guard = lock("a").await?;
@@ -149,7 +144,7 @@ async fn hung_server_is_noticed_within_the_response_timeout(backend: &Backend) -
     Ok(unlocked?)
 }
 
-async fn reentry_is_unaffected(backend: &Backend) -> Result {
+pub async fn reentry_is_unaffected(backend: &Backend) -> Result {
     let (outage, owner) = (Outage::prepare(backend).await?, Owner::new());
     let client = &outage.client;
     let (lock, owned) = (
@@ -169,80 +164,3 @@ async fn reentry_is_unaffected(backend: &Backend) -> Result {
     });
     Ok(with_timeout("the re-entries", outer).await?)
 }
-
-macro_rules! on_backend {
-    (#[$attribute:meta] $name:ident, $setup:expr) => {
-        on_backend!(#[$attribute] $name, $setup, [
-            every_acquire_fails_at_once,
-            waiters_fail_and_leave_the_queue,
-            finished_work_leaves_its_release_to_the_background,
-            hung_server_is_noticed_within_the_response_timeout,
-            reentry_is_unaffected
-        ]);
-    };
-    (#[$attribute:meta] $name:ident, $setup:expr, [$($case:ident),*]) => {
-        mod $name {
-            use super::*;
-
-            static RUNNER: Runner = Runner::new($setup, &[]);
-
-            $(#[test]
-            #[$attribute]
-            fn $case() -> Result {
-                RUNNER.run(stringify!($case), &[], |backend| Box::pin(super::$case(backend)))
-            })*
-        }
-    };
-}
-
-on_backend!(
-    #[cfg(test)]
-    memory,
-    Setup::Memory
-);
-
-on_backend!(
-    #[ignore = "needs Redis"]
-    redis,
-    Setup::Redis
-);
-
-on_backend!(
-    #[ignore = "needs Redis"]
-    redisson,
-    Setup::Shared(Service::redisson)
-);
-
-#[cfg(feature = "postgres")]
-on_backend!(
-    #[ignore = "needs PostgreSQL"]
-    postgres,
-    Setup::Shared(Service::postgres)
-);
-
-#[cfg(feature = "mysql")]
-on_backend!(
-    #[ignore = "needs MariaDB"]
-    mysql,
-    Setup::Shared(Service::mysql)
-);
-
-on_backend!(
-    #[ignore = "needs Redis"]
-    redlock,
-    Setup::Redlock
-);
-
-#[cfg(feature = "etcd")]
-on_backend!(
-    #[ignore = "needs etcd"]
-    etcd,
-    Setup::Shared(Service::etcd)
-);
-
-#[cfg(feature = "zookeeper")]
-on_backend!(
-    #[ignore = "needs ZooKeeper"]
-    zookeeper,
-    Setup::Shared(Service::zookeeper)
-);

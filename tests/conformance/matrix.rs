@@ -1,7 +1,9 @@
 //! The conformance matrix: every case on every backend.
 //!
-//! To add a case, list it in `all_cases!`; an unlisted case fails the dead-code lint. If it needs
-//! an optional [`Feature`](crate::runner::Feature), write `case: Feature,` or `case: One + Other,`.
+//! To add a case, list it in `direct_cases!`, or in `proxied_cases!` if it puts a proxy in front of
+//! the servers. An unlisted case fails the dead-code lint. If it needs an optional
+//! [`Feature`](crate::runner::Feature), write `case: Feature,` or `case: One + Other,`.
+//!
 //! To add a backend, add a `backend!` line with the features that it lacks. A case that needs one
 //! of those still runs there, and must be refused.
 //!
@@ -10,7 +12,7 @@
 use crate::runner::{Setup, backend, case_tests};
 use crate::support::service::Service;
 
-macro_rules! all_cases {
+macro_rules! direct_cases {
     ($attribute:meta) => {
         case_tests! {
             #[$attribute]
@@ -221,6 +223,23 @@ macro_rules! all_cases {
     };
 }
 
+/// Sentinel and a cluster tell the client where the servers are, which leads it past the proxies.
+/// Those topologies run only the direct cases, and `tests/redis/fail_fast.rs` kills their servers.
+macro_rules! proxied_cases {
+    ($attribute:meta) => {
+        case_tests! {
+            #[$attribute]
+            fail_fast: [
+                every_acquire_fails_at_once,
+                waiters_fail_and_leave_the_queue,
+                finished_work_leaves_its_release_to_the_background,
+                hung_server_is_noticed_within_the_response_timeout,
+                reentry_is_unaffected,
+            ],
+        }
+    };
+}
+
 backend!(
     #[cfg(test)]
     memory,
@@ -231,16 +250,8 @@ backend!(
     redis,
     Setup::Redis
 );
-backend!(
-    #[ignore = "needs Redis"]
-    sentinel,
-    Setup::Sentinel
-);
-backend!(
-    #[ignore = "needs Redis"]
-    cluster,
-    Setup::Cluster
-);
+backend!(#[ignore = "needs Redis"] sentinel, Setup::Sentinel, runs: [direct_cases]);
+backend!(#[ignore = "needs Redis"] cluster, Setup::Cluster, runs: [direct_cases]);
 
 backend!(#[ignore = "needs Redis"] redlock, Setup::Redlock, lacks: [
     FencedDelete,
@@ -276,9 +287,9 @@ backend!(#[ignore = "needs etcd"] etcd, Setup::Shared(Service::etcd), lacks: [
 
 /// Redisson's format lacks the same features in every topology.
 macro_rules! redisson_backend {
-    ($name:ident, $setup:expr) => {
+    ($name:ident, $setup:expr $(, runs: $lists:tt)?) => {
         #[cfg(feature = "driver")]
-        backend!(#[ignore = "needs Redis"] $name, $setup, lacks: [
+        backend!(#[ignore = "needs Redis"] $name, $setup $(, runs: $lists)?, lacks: [
             Caching,
             FairRwLocks,
             FencedDelete,
@@ -292,7 +303,7 @@ macro_rules! redisson_backend {
 }
 
 redisson_backend!(redisson, Setup::Shared(Service::redisson));
-redisson_backend!(redisson_cluster, Setup::RedissonCluster);
+redisson_backend!(redisson_cluster, Setup::RedissonCluster, runs: [direct_cases]);
 
 #[cfg(feature = "zookeeper")]
 backend!(#[ignore = "needs ZooKeeper"] zookeeper, Setup::Shared(Service::zookeeper), lacks: [

@@ -120,16 +120,20 @@ fn assert_refused(outcome: Result, missing: &Feature) {
     assert!(is_refused, "expected a refusal, got {error:?}");
 }
 
-/// Declares a module that runs every case on one backend. `$attribute` applies to each test.
+/// Declares a module that runs every case on one backend, unless `runs` names the lists of cases.
+/// `$attribute` applies to each test.
 macro_rules! backend {
-    (#[$attribute:meta] $name:ident, $setup:expr $(, lacks: [$($feature:ident,)*])?) => {
+    (#[$attribute:meta] $name:ident, $setup:expr $(, lacks: $features:tt)?) => {
+        backend!(#[$attribute] $name, $setup, runs: [direct_cases, proxied_cases] $(, lacks: $features)?);
+    };
+    (#[$attribute:meta] $name:ident, $setup:expr, runs: [$($cases:ident),+] $(, lacks: [$($feature:ident,)*])?) => {
         mod $name {
             use super::*;
             use crate::runner::Runner;
 
             static RUNNER: Runner = Runner::new($setup, &[$($(crate::runner::Feature::$feature),*)?]);
 
-            all_cases!($attribute);
+            $($cases!($attribute);)+
         }
     };
 }
