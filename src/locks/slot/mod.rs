@@ -61,8 +61,8 @@ impl Lock {
     /// Any `Ok` completes the slot, so do not wrap the job's own `Result` in one.
     ///
     /// Like `call`, this cancels `work` if the lock is lost. Run a job that writes in a nested
-    /// [`call_to_completion`](Lock::call_to_completion) on the same lock, as below. The job then
-    /// finishes in any case, but its slot is not recorded after a loss.
+    /// [`call_to_completion`](Lock::call_to_completion) on the same lock, as below. After a loss, this
+    /// then returns at once without recording the slot, and the job continues in the background.
     ///
     /// Unlike `call`, it makes the futures of one [`Owner`] take turns. The work must therefore not
     /// wait for another task or process that calls this for the same name.
