@@ -15,6 +15,7 @@
 //!
 //! Fenced values stand in for a database. To keep them on another server than the locks, set
 //! `STORE_URL`, for example to `postgres://postgres@127.0.0.1/postgres` with the `postgres` feature.
+//! They check the token only in the write. With SQL, fence before the read, as `leader.rs` does.
 
 use std::time::Duration;
 
@@ -59,10 +60,12 @@ impl App {
         value.map(|text| text.parse()).transpose().map_err(|_| ApiError::CorruptValue)
     }
 
-    /// Stores a value under the lock's name. The token rejects the write of a stale holder.
+    /// Stores a value under the lock's name. The token rejects a stale holder once a later one has
+    /// written.
     async fn store(&self, held: &Held, value: u64) -> ApiResult<Json<u64>> {
         let row = self.database.fenced(held.name());
-        row.set(held.token(), &value.to_string()).await?;
+        // A plain `?` would let `Unavailable` pass for an acquire's, which is safe to retry.
+        row.set(held.token(), &value.to_string()).await.map_err(ApiError::Write)?;
         Ok(Json(value))
     }
 
@@ -90,10 +93,10 @@ async fn deposit(
     Json(amount): Json<u32>,
 ) -> ApiResult<Json<u64>> {
     let lock = app.account_lock(&account);
-    // `call` can cancel this work, which is safe because it makes only one write. Work that first
-    // charged a card would need `call_to_completion`.
-    lock.call(async |held| {
-        let balance = app.balance(&account).await?; // re-enters the lock
+    // axum drops this handler if its client disconnects, but the lock must outlast the write.
+    lock.call_to_completion(async move |held| {
+        // This re-enters the lock, which fails after a loss. So it must come before the write.
+        let balance = app.balance(&account).await?;
         app.store(&held, balance + u64::from(amount)).await
     })
     .await
@@ -102,7 +105,7 @@ async fn deposit(
 /// Assigns consecutive invoice numbers in order of arrival, across all instances.
 async fn create_invoice(State(app): State<App>) -> ApiResult<Json<u64>> {
     let lock = app.client.fair_lock("invoices").timeout(ACQUIRE_TIMEOUT).fail_fast();
-    lock.call(async |held| {
+    lock.call_to_completion(async move |held| {
         let last = app.load(held.name()).await?.unwrap_or(0);
         app.store(&held, last + 1).await
     })
@@ -126,7 +129,6 @@ async fn set_price(
     Json(price): Json<u64>,
 ) -> ApiResult<Json<u64>> {
     let lock = app.prices.write(&item).lease(WRITE_LEASE).timeout(ACQUIRE_TIMEOUT).fail_fast();
-    // axum drops this handler if its client disconnects, but the lock must outlast the write.
     lock.call_to_completion(async move |held| app.store(&held, price).await).await
 }
 
@@ -145,6 +147,8 @@ enum ApiError {
     Busy,
     #[error("the stored value is not a number")]
     CorruptValue,
+    #[error("the write may have been applied: {0}")]
+    Write(LockError),
     #[error(transparent)]
     Lock(#[from] LockError),
 }
@@ -158,6 +162,7 @@ impl From<LoadError<Self>> for ApiError {
     }
 }
 
+/// 503 means that nothing was written, so the caller can retry. After 500, it has to check first.
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         eprintln!("request failed: {self}");
@@ -165,7 +170,9 @@ impl IntoResponse for ApiError {
             Self::NotFound => StatusCode::NOT_FOUND,
             Self::Busy => StatusCode::SERVICE_UNAVAILABLE,
             Self::Lock(error) if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
-            Self::CorruptValue | Self::Lock(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::CorruptValue | Self::Write(_) | Self::Lock(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         };
         status.into_response()
     }
@@ -274,6 +281,33 @@ mod tests {
         let (status, ()) = tokio::join!(biased; deposit_status(&app), lose_lock);
         assert_eq!(status, 500);
         assert_eq!(deposit_status(&app).await, 200);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_500_if_a_write_gets_no_reply() -> Result<()> {
+        let mut app = connect("memory://").await?;
+        app.database = Client::connect("memory://").await?;
+        app.database.faults()?.start_outage();
+        let write = set_price(State(app), Path("boots".into()), Json(80)).await;
+        assert_eq!(write.into_response().status(), 500);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn finishes_a_write_whose_caller_hangs_up() -> Result<()> {
+        let mut app = connect("memory://").await?;
+        app.database = Client::connect("memory://").await?;
+        let database = app.database.faults()?;
+
+        database.start_outage();
+        let requests =
+            async { tokio::join!(deposit_status(&app), create_invoice(State(app.clone()))) };
+        assert!(tokio::time::timeout(Duration::from_secs(1), requests).await.is_err());
+        database.end_outage();
+
+        assert_eq!(app.balance("anna").await?, 50);
+        assert_eq!(*create_invoice(State(app)).await?, 2);
         Ok(())
     }
 

@@ -14,9 +14,8 @@ const WORKERS: u64 = 3;
 static ARRIVED: AtomicU64 = AtomicU64::new(0);
 
 async fn wait_at_barrier(client: &Client, arrived: &Cached<u64>, round: u64) -> Result<()> {
-    let guard = client.lock("rounds").await?;
-    ARRIVED.fetch_add(1, SeqCst);
-    guard.unlock().await?;
+    let arrive = async |_| anyhow::Ok(ARRIVED.fetch_add(1, SeqCst));
+    client.lock("rounds").call_to_completion(arrive).await?;
     loop {
         let seen = arrived.get(async { anyhow::Ok(ARRIVED.load(SeqCst)) }).await?;
         if *seen >= WORKERS * round {

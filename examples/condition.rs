@@ -15,9 +15,11 @@ async fn deliver() -> Result<()> {
     let client = Client::connect(support::url()).await?;
     for _ in 0..5 {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let guard = client.lock("stock").await?;
-        println!("{} in stock", STOCK.fetch_add(1, SeqCst) + 1);
-        guard.unlock().await?;
+        let add_pair = async |_| {
+            println!("{} in stock", STOCK.fetch_add(1, SeqCst) + 1);
+            anyhow::Ok(())
+        };
+        client.lock("stock").call_to_completion(add_pair).await?;
     }
     Ok(())
 }
@@ -32,16 +34,15 @@ async fn buy(pairs: u32) -> Result<()> {
             continue;
         }
         // Check again under the lock, because another buyer may have been first.
-        let guard = client.lock("stock").await?;
-        let in_stock = STOCK.load(SeqCst) >= pairs;
-        if in_stock {
-            println!(
-                "sold {pairs}, {} remaining",
-                STOCK.fetch_sub(pairs, SeqCst) - pairs
-            );
-        }
-        guard.unlock().await?;
-        if in_stock {
+        let sell = async move |_| {
+            let in_stock = STOCK.load(SeqCst) >= pairs;
+            if in_stock {
+                let remaining = STOCK.fetch_sub(pairs, SeqCst) - pairs;
+                println!("sold {pairs}, {remaining} remaining");
+            }
+            anyhow::Ok(in_stock)
+        };
+        if client.lock("stock").call_to_completion(sell).await? {
             client.close().await;
             return Ok(());
         }

@@ -1,4 +1,7 @@
 //! Fencing: a paused holder resumes after losing its lock, and the resource rejects its write.
+//!
+//! The holders use guards only so that one program can play both. `leader.rs` has the form to copy:
+//! `call_to_completion`, and a transaction that starts with the fence.
 
 use std::time::Duration;
 
@@ -31,8 +34,9 @@ async fn main() -> Result<()> {
         document.get().await?
     );
 
-    println!("\nIn SQL, use a token column. A stale write updates no row:");
-    println!("UPDATE document SET body = $1, token = $2 WHERE id = 42 AND token <= $2");
+    // A check in the write alone would let A commit between B's read and B's write.
+    println!("\nIn SQL, raise a token column before you read. A stale holder updates no row:");
+    println!("UPDATE document SET token = $1 WHERE id = 42 AND token <= $1");
     guard.unlock().await?;
     Ok(())
 }

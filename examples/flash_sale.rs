@@ -7,6 +7,9 @@
 //!
 //! `--fencing` adds two scenarios in which a worker is paused until it has lost the lock. The other
 //! options are `--workers N`, `--stock N` and `--json`. Start reading at [`sell`].
+//!
+//! The workers hold guards, so that one loop can run with and without a lock. A service would sell
+//! within `call_to_completion`, and fence before it reads the stock, as `leader.rs` shows.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -23,17 +23,17 @@ fn workers(client: &Client) -> Lock {
         .semaphore("workers", 2)
         .fair()
         .lease(Duration::from_secs(10)) // bounds the delay after a crash
-        .max_hold(Duration::from_secs(60)) // cancels a job that hangs
+        .max_hold(Duration::from_secs(60)) // frees the permit of a job that hangs
 }
 
-async fn run(client: Client, job: &str) -> Result<()> {
-    let work = async |_| {
+async fn run(client: Client, job: &'static str) -> Result<()> {
+    let work = async move |_| {
         println!("started {job}");
         sleep(Duration::from_millis(200)).await;
         println!("finished {job}");
         Ok(())
     };
-    workers(&client).label(job).call(work).await
+    workers(&client).label(job).call_to_completion(work).await
 }
 
 /// Returns the labels of the waiting jobs, as `lockwright ls` shows them.

@@ -15,10 +15,12 @@ static REMAINING: AtomicU32 = AtomicU32::new(5);
 async fn import(part: u64) -> Result<()> {
     let client = Client::connect(support::url()).await?;
     tokio::time::sleep(Duration::from_millis(100 * part)).await;
-    let guard = client.lock("import").await?;
-    println!("part {part} is done");
-    REMAINING.fetch_sub(1, SeqCst);
-    Ok(guard.unlock().await?)
+    let count_down = async move |_| {
+        println!("part {part} is done");
+        REMAINING.fetch_sub(1, SeqCst);
+        Ok(())
+    };
+    client.lock("import").call_to_completion(count_down).await
 }
 
 async fn load_remaining() -> Result<u32> {

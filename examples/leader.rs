@@ -6,7 +6,7 @@
 //! ```
 
 use anyhow::{Result, ensure};
-use lockwright::Client;
+use lockwright::{Client, Held};
 use tokio_postgres::{Client as Database, NoTls};
 
 mod support;
@@ -17,7 +17,8 @@ async fn database() -> Result<Database> {
     Ok(db)
 }
 
-/// Records a job, in a transaction that first checks the leader's term.
+/// Records a job, in a transaction that checks the leader's term before it does anything else. The
+/// `UPDATE` also waits for a predecessor's transaction, so any read after it is up to date.
 async fn start_job(db: &mut Database, term: i64, job: &str) -> Result<()> {
     let transaction = db.transaction().await?;
     let updated_rows = transaction
@@ -29,13 +30,14 @@ async fn start_job(db: &mut Database, term: i64, job: &str) -> Result<()> {
 }
 
 /// Waits to be elected, starts one job, and resigns. Returns the term.
-async fn schedule(name: &str) -> Result<i64> {
+async fn schedule(name: &'static str) -> Result<i64> {
     let (client, mut db) = (Client::connect(support::url()).await?, database().await?);
-    let leader = client.lock("scheduler").await?;
-    let term = leader.token();
-    println!("{name} leads");
-    leader.run(start_job(&mut db, term, name)).await??; // cancelled if the lock is lost
-    Ok(term)
+    let lead = async move |held: Held| {
+        println!("{name} leads");
+        start_job(&mut db, held.token(), name).await?;
+        Ok(held.token())
+    };
+    client.lock("scheduler").call_to_completion(lead).await
 }
 
 #[tokio::main]

@@ -17,11 +17,12 @@ async fn sync_prices(client: &Client, host: u32) -> Result<()> {
     // clokwerk fires at multiples of the period, but does not pass the job its scheduled time.
     let slot = current_slot(Duration::from_secs(PERIOD_SECONDS.into()))?;
     let tick = slot.duration_since(UNIX_EPOCH)?.as_secs();
-    let work = async |_| {
+    let work = async move |_| {
         println!("tick {tick}: ran on host {host}");
         anyhow::Ok(())
     };
-    if client.lock("sync-prices").call_once(slot, work).await?.is_none() {
+    let lock = client.lock("sync-prices");
+    if lock.call_once(slot, |_| lock.call_to_completion(work)).await?.is_none() {
         println!("tick {tick}: skipped on host {host}");
     }
     Ok(())

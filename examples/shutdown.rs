@@ -3,30 +3,47 @@
 //!
 //! Press Ctrl-C while it works, or send it a SIGTERM, as systemd and Kubernetes do.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
-use lockwright::Client;
+use lockwright::{Client, Lock};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 mod support;
 
-async fn run_job(client: &Client, mut is_stopping: watch::Receiver<bool>) -> Result<()> {
-    // Only the wait is cancelled. Racing `Lock::call` with the signal would cancel the job too.
-    let guard = tokio::select! {
-        biased;
-        _ = is_stopping.wait_for(|it| *it) => return Ok(()),
-        guard = client.fair_lock("jobs").lock() => guard?,
-    };
-    let job = async |_| {
-        println!("job started");
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        println!("job finished");
-        Ok(())
-    };
-    guard.call(job).await
+/// Leaves the queue when `stop` completes, but never cancels a job, even if its lock is lost.
+///
+/// Returns `false` if the job was not started, so do not acknowledge it then.
+pub async fn run(
+    queue: Lock,
+    stop: impl Future,
+    job: impl Future<Output = Result<()>> + Send + 'static,
+) -> Result<bool> {
+    let has_started = AtomicBool::new(false);
+    let mut call = pin!(queue.call_to_completion(|_| {
+        has_started.store(true, SeqCst);
+        job
+    }));
+    tokio::select! {
+        biased; // starts no job once `stop` has completed
+        _ = stop => {}
+        result = &mut call => return result.map(|()| true),
+    }
+    if !has_started.load(SeqCst) {
+        return Ok(false); // dropping the call leaves the queue
+    }
+    call.await.map(|()| true)
+}
+
+async fn job() -> Result<()> {
+    println!("job started");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    println!("job finished");
+    Ok(())
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -46,12 +63,21 @@ async fn main() -> Result<()> {
         stop.send_replace(true);
     });
 
-    // `try_join_all` would cancel the running job as soon as a queued one fails.
-    let results = join_all((0..100).map(|_| run_job(&client, is_stopping.clone()))).await;
+    let runs = (0..100).map(async |_| {
+        let mut is_stopping = is_stopping.clone();
+        run(
+            client.fair_lock("jobs"),
+            is_stopping.wait_for(|it| *it),
+            job(),
+        )
+        .await
+    });
+    // `try_join_all` would stop waiting for the running job as soon as a queued one fails.
+    let results = join_all(runs).await;
     client.close().await; // waits until the backend has acknowledged every release
 
     let is_free = next.lock("jobs").try_lock().await?.is_some();
     println!("lock is free after shutdown: {is_free}");
     next.close().await;
-    results.into_iter().collect()
+    results.into_iter().try_for_each(|result| result.map(drop))
 }

@@ -1,7 +1,7 @@
 //! A multi-lock: concurrent transfers in opposite directions lock both accounts without deadlock.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -11,32 +11,35 @@ use lockwright::Client;
 mod support;
 
 /// Stands in for a database without transactions.
-type Accounts = Mutex<HashMap<&'static str, i64>>;
+type Accounts = Arc<Mutex<HashMap<&'static str, i64>>>;
 
 async fn transfer(
     client: &Client,
-    db: &Accounts,
+    db: Accounts,
     from: &'static str,
     to: &'static str,
 ) -> Result<()> {
-    let guard = client.lock_all([from, to]).await?;
-    let balance = |account| db.lock().unwrap()[account];
-    let (debited, credited) = (balance(from) - 1, balance(to) + 1);
-    tokio::time::sleep(Duration::from_micros(100)).await;
-    db.lock().unwrap().extend([(from, debited), (to, credited)]);
-    Ok(guard.unlock().await?)
+    let work = async move |_| {
+        let balance = |account| db.lock().unwrap()[account];
+        let (debited, credited) = (balance(from) - 1, balance(to) + 1);
+        tokio::time::sleep(Duration::from_micros(100)).await;
+        db.lock().unwrap().extend([(from, debited), (to, credited)]);
+        Ok(())
+    };
+    // Takes both locks first, so that the work cannot fail halfway for lack of the second.
+    client.lock_all([from, to]).call_to_completion(work).await
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let one = Client::connect(support::url()).await?;
     let other = Client::connect(support::url()).await?;
-    let db = Accounts::new([("anna", 1000), ("bert", 1000)].into());
+    let db = Accounts::new(Mutex::new([("anna", 1000), ("bert", 1000)].into()));
 
-    let to_bert = (0..200).map(|_| transfer(&one, &db, "anna", "bert"));
-    let to_anna = (0..100).map(|_| transfer(&other, &db, "bert", "anna"));
+    let to_bert = (0..200).map(|_| transfer(&one, db.clone(), "anna", "bert"));
+    let to_anna = (0..100).map(|_| transfer(&other, db.clone(), "bert", "anna"));
     tokio::try_join!(try_join_all(to_bert), try_join_all(to_anna))?;
-    let accounts = db.into_inner()?;
+    let accounts = db.lock().unwrap();
     println!(
         "anna has {}, bert has {}",
         accounts["anna"], accounts["bert"]

@@ -8,15 +8,14 @@ use lockwright::{Client, block_on};
 
 mod support;
 
-fn import_everything() {
+fn import_everything() -> Result<()> {
     thread::sleep(Duration::from_secs(5)); // longer than the lease
+    Ok(())
 }
 
 fn main() -> Result<()> {
     let client = block_on(Client::connect(support::url()).lease(Duration::from_secs(4)))?;
-    let guard = block_on(client.lock("import"))?;
-    import_everything();
-    block_on(guard.unlock())?; // fails if the lock was lost
+    client.lock("import").blocking_call(|_| import_everything())?; // fails if the lock was lost
     println!("import finished; the lock was held throughout");
     Ok(())
 }

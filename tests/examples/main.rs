@@ -21,6 +21,7 @@ mod clients;
 mod http;
 #[cfg(feature = "postgres")]
 mod postgres_cache;
+mod shutdown;
 #[path = "../support/mod.rs"]
 mod support;
 
