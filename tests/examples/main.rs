@@ -16,9 +16,12 @@ mod axum_handlers;
 #[cfg(any(feature = "cli", feature = "postgres"))]
 #[path = "../support/clients.rs"]
 mod clients;
+#[cfg(feature = "postgres")]
+mod hang_up;
 #[cfg(feature = "cli")]
 #[path = "../cli/harness/http.rs"]
 mod http;
+mod locks_first;
 #[cfg(feature = "postgres")]
 mod postgres_cache;
 mod shutdown;
