@@ -201,11 +201,11 @@ impl<E: AsRef<Usage>> Queues<E> {
         })
     }
 
-    /// Returns the hits that another lap costs.
+    /// Returns the hits that another lap costs, which is how many typical entries this one displaces.
+    /// Rounding that up would double the cost for an entry that is barely heavier than the mean.
     fn lap_cost(&self, usage: &Usage) -> u8 {
-        let shares = u64::from(usage.weight)
-            .saturating_mul(self.len as u64)
-            .div_ceil(self.weight.max(1));
+        let scaled = u64::from(usage.weight).saturating_mul(self.room() as u64);
+        let shares = scaled.saturating_add(self.max_weight / 2) / self.max_weight.max(1);
         shares.clamp(1, MAX_HITS.into()) as u8
     }
 
@@ -476,6 +476,25 @@ mod tests {
             let loads = [1, 2, 3, 4, 5, 6].map(round);
             assert_eq!(loads[5], 0, "{loads:?}");
         }
+    }
+
+    #[test]
+    fn similar_weights_have_the_hits_of_equal_ones() {
+        // Every other request repeats a recent key.
+        let hits = |weight_of: fn(u64) -> u32| {
+            let mut cache = Model::new(10_000);
+            cache.queues.max_weight = 300_000;
+            let (mut random, mut requested) = (fastrand::Rng::with_seed(1), Vec::new());
+            for key in zipf(20).take(20_000) {
+                requested.push(key);
+                requested
+                    .push(requested[requested.len() - 1 - random.usize(..requested.len().min(20))]);
+            }
+            let is_hit = |key: &u64| cache.look_up_weighing(*key, weight_of(*key));
+            requested.into_iter().filter(is_hit).count()
+        };
+        let (equal, similar) = (hits(|_| 1000), hits(|key| 995 + (key % 11) as u32));
+        assert!(100 * similar >= 99 * equal, "{similar} against {equal}");
     }
 
     #[test]
