@@ -67,6 +67,7 @@ impl TakeoverLog {
 pub enum DeadlockCause {
     BareGuard,
     SuspendedSibling,
+    NestedPermit,
     OtherClient,
 }
 
@@ -80,6 +81,10 @@ pub fn possible_deadlock(lock: &str, cause: DeadlockCause) {
         DeadlockCause::SuspendedSibling => {
             "this task waits for a lock that is held by one of its futures, which it no longer \
              polls (in a loop over a buffered stream, acquire the lock only within the items)"
+        }
+        DeadlockCause::NestedPermit => {
+            "this task waits for a semaphore of which its caller holds a permit, which never ends \
+             if such callers hold all permits (semaphores are not reentrant: use one for each level)"
         }
         DeadlockCause::OtherClient => {
             "this task waits for a lock that its caller holds through another Client (clone one \

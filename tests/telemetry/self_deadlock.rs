@@ -2,7 +2,10 @@
 
 use std::thread;
 
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner, block_on};
+use tokio::sync::Barrier;
 use tokio::time::sleep;
 
 use crate::support::logs;
@@ -50,6 +53,41 @@ async fn waiting_for_own_lock_warns() -> Result {
         tokio::spawn(workers.lock().await?.run(sleep(1500 * MILLI)));
     }
     assert_eq!(warnings().len(), before);
+    Ok(())
+}
+
+fn warning_count() -> usize {
+    logs::thread_lines().iter().filter(|line| line.contains(WARNING)).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_fill_a_semaphore_and_need_it_again_warn() -> Result {
+    let (_collecting, client) = (logs::collect(), Client::connect("memory://").await?);
+    for pool in [client.semaphore("a", 2), client.semaphore("b", 2).fair()] {
+        let (before, filled) = (warning_count(), Barrier::new(2));
+        let job = || {
+            pool.call(async |_| {
+                filled.wait().await;
+                let permit = pool.try_lock_for(10 * SECOND).await?;
+                filled.wait().await;
+                anyhow::Ok(permit.is_some())
+            })
+        };
+        assert_eq!(tokio::try_join!(job(), job())?, (false, false));
+        assert_eq!(warning_count(), before + 2);
+    }
+    assert!(logs::thread_lines().last().unwrap().contains("not reentrant"));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_permits_that_take_turns_do_not_warn() -> Result {
+    let (_collecting, client) = (logs::collect(), Client::connect("memory://").await?);
+    for pool in [client.semaphore("a", 2), client.semaphore("b", 2).fair()] {
+        let step = |_| pool.call(|_| sleep(500 * MILLI).map(anyhow::Ok));
+        pool.call(|_| try_join_all((0..40).map(step))).await?;
+    }
+    assert_eq!(warning_count(), 0);
     Ok(())
 }
 

@@ -2,6 +2,9 @@
 //!
 //! A warning needs a guard that held the lock before the wait began, and still does. Siblings that
 //! take turns therefore cause none, however long their queue is.
+//!
+//! Any holder of a semaphore can free a permit, so a wait below a caller that holds one is reported only
+//! if the client has acquired no permit for a whole interval.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(900);
 
 /// A guard of the current task that keeps an acquire waiting.
 pub struct Suspect {
-    name: Arc<str>,
+    entry: Arc<LockEntry>,
     mode: Mode,
     guard: SuspectGuard,
 }
@@ -32,6 +35,11 @@ enum SuspectGuard {
     /// A bare guard, identified by its token because the ticket can pass to another task.
     Ticket(Arc<Ticket>, i64),
     Holder(Arc<Holder>, GuardId),
+    /// An enclosing `with` that holds a permit of the same semaphore.
+    Permit {
+        holder: Arc<Holder>,
+        guard: GuardId,
+    },
     /// An enclosing `with` of another client, which may or may not use the waiter's backend.
     OtherClient {
         holder: Arc<Holder>,
@@ -42,11 +50,9 @@ enum SuspectGuard {
 
 impl Acquire<'_> {
     /// Returns the guard in this task that the acquire, which has just begun to wait, waits for.
-    pub fn suspect(&self, entry: &LockEntry) -> Option<Suspect> {
-        if self.options.kind.is_semaphore() {
-            return None;
-        }
+    pub fn suspect(&self, entry: &Arc<LockEntry>) -> Option<Suspect> {
         let guard = match self.find(entry).ok()? {
+            _ if self.options.kind.is_semaphore() => self.enclosing_permit(entry)?,
             Some(found) => {
                 let caller = Some(found.caller_guard()?);
                 let guard = found.holder.inspect(|it| it.newest_guard_below(caller))?;
@@ -55,11 +61,21 @@ impl Acquire<'_> {
             None => other_client(entry).or_else(|| self.last_acquire(entry))?,
         };
         let suspect = Suspect {
-            name: entry.name.clone(),
+            entry: entry.clone(),
             mode: self.options.kind.into(),
             guard,
         };
         suspect.runner().map(|_| suspect)
+    }
+
+    fn enclosing_permit(&self, entry: &LockEntry) -> Option<SuspectGuard> {
+        Frames::find(&entry.name, |view, is_held| {
+            let (holder, guard) = view.holder().filter(|_| is_held)?;
+            self.is_same_lock(entry, view).then(|| SuspectGuard::Permit {
+                holder: holder.clone(),
+                guard,
+            })
+        })
     }
 
     fn last_acquire(&self, entry: &LockEntry) -> Option<SuspectGuard> {
@@ -97,12 +113,15 @@ impl Suspect {
     /// Logs a warning if the guard turns out to be stuck. Completes after that, or once it has ended.
     pub async fn watch(&self) {
         loop {
+            let last_token = self.last_token();
             sleep(CHECK_INTERVAL).await;
             let Some(runner) = self.runner() else {
                 return;
             };
             let cause = match (&self.guard, runner) {
                 (SuspectGuard::OtherClient { .. }, _) if !self.holds_same_lock().await => return,
+                (SuspectGuard::Permit { .. }, _) if self.last_token() != last_token => continue,
+                (SuspectGuard::Permit { .. }, _) => DeadlockCause::NestedPermit,
                 _ if !self.conflicts() => continue,
                 (SuspectGuard::OtherClient { .. }, _) => DeadlockCause::OtherClient,
                 (_, Runner::Future(probe)) => match probe.upgrade() {
@@ -112,10 +131,19 @@ impl Suspect {
                 _ => DeadlockCause::BareGuard,
             };
             if self.runner().is_some() {
-                telemetry::possible_deadlock(&self.name, cause);
+                telemetry::possible_deadlock(&self.entry.name, cause);
             }
             return;
         }
+    }
+
+    /// Returns the token of this client's latest acquire of the name, if that is still held.
+    fn last_token(&self) -> Option<i64> {
+        let ticket = match self.entry.last_acquire()? {
+            LastAcquire::Ticket(ticket) => ticket.upgrade()?,
+            LastAcquire::Holder(holder) => holder.upgrade()?.ticket(),
+        };
+        Some(ticket.last_token())
     }
 
     /// Returns what runs under the guard, while that is held by the current task.
@@ -128,7 +156,10 @@ impl Suspect {
             SuspectGuard::Holder(holder, guard) if holder.is_held_by(*guard) => {
                 holder.inspect(|record| record.runner(*guard).cloned())?
             }
-            SuspectGuard::OtherClient { holder, guard, .. } if holder.is_held_by(*guard) => {
+            SuspectGuard::Permit { holder, guard }
+            | SuspectGuard::OtherClient { holder, guard, .. }
+                if holder.is_held_by(*guard) =>
+            {
                 return Some(Runner::current());
             }
             _ => return None,
@@ -145,9 +176,9 @@ impl Suspect {
     fn conflicts(&self) -> bool {
         let ticket = match &self.guard {
             SuspectGuard::Ticket(ticket, _) => ticket.clone(),
-            SuspectGuard::Holder(holder, _) | SuspectGuard::OtherClient { holder, .. } => {
-                holder.ticket()
-            }
+            SuspectGuard::Holder(holder, _)
+            | SuspectGuard::Permit { holder, .. }
+            | SuspectGuard::OtherClient { holder, .. } => holder.ticket(),
         };
         self.mode == Mode::Write || ticket.request.kind != Kind::Read || ticket.is_contended()
     }
@@ -158,7 +189,7 @@ impl Suspect {
             return true;
         };
         let ticket = holder.ticket();
-        let holders = waiter.backend.holders(&self.name).await.unwrap_or_default();
+        let holders = waiter.backend.holders(&self.entry.name).await.unwrap_or_default();
         holders.iter().any(|holder| *holder.ticket == *ticket.request.ticket)
     }
 }
