@@ -176,6 +176,24 @@ async fn polling_can_be_requested() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn disabled_command_is_not_blamed_on_the_acl() {
+    for command in ["PEXPIRE", "EVALSHA"] {
+        let server = Server::start_with(&["--rename-command", command, ""]);
+        for scheme in ["redis:", "redisson:"] {
+            let url = server.url().replace("redis:", scheme);
+            let result = async { anyhow::Ok(Client::connect(url).await?.lock("a").await?) };
+            let message = result.await.unwrap_err().to_string();
+            assert!(
+                message.contains(command) && message.contains("rename-command"),
+                "{message}"
+            );
+            assert!(!message.contains("ACL"), "{message}");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn native_scripts_declare_their_keys() -> Result {
     assert_locks_work(DRAGONFLY.serve(&Server::start())).await
 }

@@ -41,8 +41,8 @@ const TRANSIENT_MESSAGES: &[&str] = &[
     "while the cluster is down",
 ];
 
-/// Parts of the errors for a command that is denied or disabled.
-const DENIED_MESSAGES: &[&str] = &["permission", "user executing", "unknown", "Unknown"];
+/// Parts of the errors for a command that an ACL denies.
+const DENIED_MESSAGES: &[&str] = &["permission", "user executing"];
 
 pub fn classify(text: &str) -> BackendError {
     describe(text).with_cause(cause_of(text))
@@ -203,6 +203,18 @@ fn is_upper_case(code: &str) -> bool {
 
 fn with_remedy(text: &str) -> String {
     let message = strip_script_location(text);
+    // Redis does not name the command here, and the words around these differ between versions.
+    if text.contains("command called from") {
+        return format!(
+            "{message} (lockwright's scripts need a command that rename-command has disabled, \
+             most often PEXPIRE)"
+        );
+    }
+    if text.starts_with("ERR unknown command") {
+        return format!(
+            "{message} (the server lacks this command, or rename-command has disabled it)"
+        );
+    }
     if contains_any(text, DENIED_MESSAGES) {
         return format!("{message} (lockwright needs the ACL rules {REQUIRED_ACL})");
     }
