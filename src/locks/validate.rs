@@ -61,6 +61,19 @@ pub fn name(name: &str) -> Result<(), LockError> {
     }
 }
 
+/// Checks a key of the cache `name`, whose lock is called `name:key`.
+pub fn cache_key(name: &str, key: &str) -> Result<(), LockError> {
+    match MAX_NAME_BYTES.checked_sub(name.len() + 1) {
+        Some(limit) if key.len() > limit => Err(LockError::Refused(format!(
+            "invalid key of {} bytes for cache {name:?}: expected at most {limit} bytes \
+             (use a hash of the key)",
+            key.len()
+        ))),
+        // If the name is too long by itself, the lock's own check reports that.
+        _ => Ok(()),
+    }
+}
+
 pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError> {
     if let Some(lease) = options.lease.filter(|lease| *lease != session.config.lease) {
         if !(MIN_LEASE..=MAX_LEASE).contains(&lease) {

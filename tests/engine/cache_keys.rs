@@ -5,7 +5,7 @@ use std::fmt;
 use std::future::ready;
 use std::time::Duration;
 
-use lockwright::{KeyedCache, LockError};
+use lockwright::{Client, KeyedCache, LockError};
 
 use crate::Result;
 use crate::caches::{Id, get_or, load_of, setup};
@@ -97,5 +97,24 @@ async fn typed_lookups_can_be_spawned() -> Result {
         cache.entry_count()
     });
     assert_eq!(task.await?, 5);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlong_key_is_refused_with_its_cache_and_limit() -> Result {
+    let cache = Client::connect("memory://").await?.cache::<u32>("search", 8);
+    let (longest, overlong) = ("k".repeat(505), "k".repeat(506));
+    assert_eq!(*cache.get_with(&longest, || load_of(1)).await?, 1);
+    let load_all = |_| ready(anyhow::Ok([]));
+    for error in [
+        cache.get(&overlong, load_of(1)).await.unwrap_err().to_string(),
+        cache.get_with(&overlong, || load_of(1)).await.unwrap_err().to_string(),
+        cache.get_many_with(["a", &overlong], load_all).await.unwrap_err().to_string(),
+    ] {
+        let expected = r#"506 bytes for cache "search": expected at most 505 bytes"#;
+        assert!(error.contains(expected), "{error}");
+    }
+    let write = cache.write(&overlong).call_to_completion(|_| load_of(1));
+    assert!(write.await.unwrap_err().to_string().contains("search:kkk"));
     Ok(())
 }

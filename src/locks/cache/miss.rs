@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::access::Access;
-use super::core::{Core, Options};
+use super::core::{Core, Locks, Options};
 use super::cycle;
 use super::flight::{self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError};
 use super::follow::{FollowResult, Follower};
@@ -16,6 +16,7 @@ use super::read_lock::{Protection, ReadLock};
 use crate::engine::{Frames, Load, LockEntry};
 use crate::error::{LockError, TimeoutCause};
 use crate::locks::lock::Lock;
+use crate::locks::validate;
 use crate::protocol::{Feature, Kind};
 use crate::runtime::with_timers;
 use crate::sync::atomic::Ordering::Relaxed;
@@ -160,6 +161,9 @@ impl<'a, T> Miss<'a, T> {
                 "the load of {:?} needs its own value (break the cycle between the loads)",
                 self.entry.name
             )));
+        }
+        if let Locks::Keyed { name, .. } = &self.core.locks {
+            validate::cache_key(name, self.key)?;
         }
         self.read.validate()
     }
