@@ -98,9 +98,7 @@ impl Lock {
     /// Returns for each name whether its server is reachable, or is not needed.
     fn usable_names(&self) -> PerName<bool> {
         let usable = self.acquires().map(|(entry, acquire)| {
-            !self.session().link.is_unreachable(&entry.name)
-                || acquire.enclosing(entry).is_some()
-                || acquire.is_held_by_caller(entry)
+            !self.session().link.is_unreachable(&entry.name) || acquire.needs_no_server(entry)
         });
         usable.collect()
     }

@@ -11,7 +11,7 @@ use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{Backend, spawn_waiter};
 use crate::outage::{Outage, assert_unavailable, at_once, work};
 use crate::support::proxy::Direction;
-use crate::support::time::{with_timeout, within};
+use crate::support::time::{eventually, with_timeout, within};
 use crate::{HOUR, MILLI, Result, SECOND};
 
 /// At the default lease.
@@ -163,4 +163,26 @@ pub async fn reentry_is_unaffected(backend: &Backend) -> Result {
         owner.scope(owned.call(work)).await
     });
     Ok(with_timeout("the re-entries", outer).await?)
+}
+
+pub async fn second_permit_fails_at_once(backend: &Backend) -> Result {
+    let outage = Outage::prepare(backend).await?;
+    let pool = outage.client.semaphore("pool", 3).fail_fast();
+    let outer = pool.call(async |_| {
+        outage.start_and_notice().await;
+        assert_unavailable(at_once(pool.lock()));
+        anyhow::Ok(())
+    });
+    with_timeout("the outer call", outer).await
+}
+
+pub async fn client_that_starts_in_an_outage_fails_fast(backend: &Backend) -> Result {
+    let outage = Outage::in_progress(backend, SECOND)?;
+    let attempt = || outage.client.lock("a").fail_fast().lock().now_or_never();
+    eventually("an immediate failure", || {
+        matches!(attempt(), Some(Err(LockError::Unavailable(_))))
+    })
+    .await;
+    outage.end().await;
+    Ok(())
 }

@@ -53,6 +53,7 @@ mod lease;
 mod lock;
 mod mixed_locks;
 mod multi_lock;
+mod outages;
 mod permits;
 mod reentrancy;
 mod rw_lock;

@@ -235,6 +235,11 @@ macro_rules! proxied_cases {
                 finished_work_leaves_its_release_to_the_background,
                 hung_server_is_noticed_within_the_response_timeout,
                 reentry_is_unaffected,
+                second_permit_fails_at_once: Semaphores,
+                client_that_starts_in_an_outage_fails_fast,
+            ],
+            outages: [
+                fair_waiters_of_one_client_fail_together,
             ],
         }
     };

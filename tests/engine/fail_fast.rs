@@ -155,3 +155,13 @@ async fn timeout_and_close_keep_their_errors() -> Result {
     assert_eq!(lock.await.err(), Some(LockError::Closed));
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn upgrade_by_an_owner_fails_at_once() -> Result {
+    let (outage, owner) = (Outage::prepare(&Backend::memory()).await?, Owner::new());
+    let lock = outage.client.rw_lock("a");
+    let _read = owner.scope(lock.read().lock()).await?;
+    outage.start_and_notice().await;
+    assert_unavailable(at_once(owner.scope(lock.write().fail_fast().lock())));
+    Ok(())
+}

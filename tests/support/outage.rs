@@ -1,6 +1,8 @@
 //! Cuts one client off from its servers, for the tests of `fail_fast`.
 #![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
+use std::time::Duration;
+
 use futures_util::FutureExt;
 use lockwright::{Client, Faults, LockError};
 use tokio::time::sleep;
@@ -19,22 +21,32 @@ pub struct Outage {
 
 impl Outage {
     pub async fn prepare(backend: &Backend) -> Result<Self> {
-        let (mut proxies, url) = (Vec::new(), backend.url());
-        let mut parts = url.split("127.0.0.1:");
-        let mut url = parts.next().unwrap().to_owned();
-        for part in parts {
-            let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
-            let proxy = Proxy::to(part[..part.len() - rest.len()].parse()?);
-            url += &format!("127.0.0.1:{}{rest}", proxy.port());
-            proxies.push(proxy);
-        }
-        let client = Client::connect(url).unavailable_after(HOUR).await?;
-        let faults = client.faults().ok();
-        Ok(Self {
+        Self::with_limit(backend, HOUR).await
+    }
+
+    /// Like [`prepare`](Self::prepare), for a client that waits only for `unavailable_after`.
+    pub async fn with_limit(backend: &Backend, unavailable_after: Duration) -> Result<Self> {
+        let (url, proxies) = behind_proxies(backend)?;
+        let client = Client::connect(url).unavailable_after(unavailable_after).await?;
+        Ok(Self::new(client, proxies))
+    }
+
+    /// Creates a lazy client during an outage.
+    pub fn in_progress(backend: &Backend, unavailable_after: Duration) -> Result<Self> {
+        let (url, proxies) = behind_proxies(backend)?;
+        proxies.iter().for_each(|proxy| proxy.refuse(true));
+        let client = Client::connect(url).unavailable_after(unavailable_after).lazy()?;
+        let outage = Self::new(client, proxies);
+        outage.start();
+        Ok(outage)
+    }
+
+    fn new(client: Client, proxies: Vec<Proxy>) -> Self {
+        Self {
+            faults: client.faults().ok(),
             client,
-            faults,
             proxies,
-        })
+        }
     }
 
     pub fn start(&self) {
@@ -63,6 +75,20 @@ impl Outage {
         })
         .await;
     }
+}
+
+/// Returns the backend's URL, with a proxy in place of each server.
+fn behind_proxies(backend: &Backend) -> Result<(String, Vec<Proxy>)> {
+    let (mut proxies, url) = (Vec::new(), backend.url());
+    let mut parts = url.split("127.0.0.1:");
+    let mut url = parts.next().unwrap().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
+        let proxy = Proxy::to(part[..part.len() - rest.len()].parse()?);
+        url += &format!("127.0.0.1:{}{rest}", proxy.port());
+        proxies.push(proxy);
+    }
+    Ok((url, proxies))
 }
 
 pub async fn work<T>(_: T) -> std::result::Result<(), LockError> {

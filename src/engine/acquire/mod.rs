@@ -129,6 +129,12 @@ impl Acquire<'_> {
             || self.owner.as_ref().and_then(by_owner).is_some_and(|(_, held)| held >= mode)
     }
 
+    /// Returns whether the caller's own holds decide the outcome. A further permit needs a request.
+    pub fn needs_no_server(&self, entry: &LockEntry) -> bool {
+        !self.options.kind.is_semaphore()
+            && (self.enclosing(entry).is_some() || self.is_held_by_caller(entry))
+    }
+
     /// Returns the guard of the innermost enclosing `with` of this lock, and whether it is held.
     pub fn enclosing(&self, entry: &LockEntry) -> Option<(GuardView, bool)> {
         // A second acquire of a semaphore needs a second permit.

@@ -119,8 +119,12 @@ impl OwnedTicket {
         if wait.on_queued.is_some() {
             return;
         }
+        let (waiters, outage_limit) = (wait.waiters, self.session.config.unavailable_after);
         let delegate = async {
-            while let Some(delay) = wait.waiters.recheck_delay(self.ticket.sequence, interval) {
+            // When the oldest waiter fails, the others must not take its place one at a time.
+            while waiters.ensure_outage_within(wait.started, outage_limit).is_ok()
+                && let Some(delay) = waiters.recheck_delay(self.ticket.sequence, interval)
+            {
                 sleep(delay).await;
             }
         };

@@ -73,6 +73,11 @@ async fn repeat_handshake(session: Weak<Session>, server: String) {
         && session.ensure_open().is_ok()
     {
         let result = session.link.check_ready().await;
+        if matches!(result, Err(BackendError::Transient(_)))
+            && started.elapsed() >= session.link.unavailable_after
+        {
+            session.link.begin_outage();
+        }
         drop(session);
         match result {
             Ok(()) => return log.connected(&server),

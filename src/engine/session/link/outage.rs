@@ -5,7 +5,8 @@
 //!
 //! A connection that has yet to be opened is no outage. A lazy client starts without any, and a
 //! cluster's client as soon as one shard responds. So nothing counts as unreachable until the
-//! handshake is complete, and a connection or a request has failed since.
+//! handshake is complete, and a connection or a request has failed since. A handshake that is still
+//! failing after `unavailable_after` is an outage too, as it would be for a client that is not lazy.
 
 use tokio::sync::Notify;
 
@@ -48,9 +49,13 @@ impl Link {
 
     pub(in crate::engine) fn on_disconnected(&self) {
         if self.has_connected() {
-            self.outages.has_seen_failure.store(true, SeqCst);
-            self.outages.changed.notify_waiters();
+            self.begin_outage();
         }
+    }
+
+    pub(super) fn begin_outage(&self) {
+        self.outages.has_seen_failure.store(true, SeqCst);
+        self.outages.changed.notify_waiters();
     }
 
     pub(in crate::engine) fn on_reconnected(&self) {
