@@ -3,12 +3,14 @@
 use futures_util::future::try_join_all;
 use lockwright::Client;
 use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::Result;
 use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
 use crate::support::cluster::Cluster;
-use crate::support::proxy::{Fault, Proxy};
+use crate::support::proxy::Proxy;
 use crate::support::sentinel::{Sentinel, start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
@@ -90,14 +92,40 @@ async fn reports_an_unreachable_redlock_server() -> Result {
     Ok(())
 }
 
+/// Forwards a connection, but turns each notification of a grant into one that clients ignore.
+async fn hide_grants(mut client: TcpStream, server_port: u16) -> Result {
+    let mut server = TcpStream::connect(("127.0.0.1", server_port)).await?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+    let replies = async {
+        let mut bytes = vec![0; 65_536];
+        while let length @ 1.. = from_server.read(&mut bytes).await? {
+            let text = str::from_utf8(&bytes[..length])?;
+            // In a notification, the word is followed by a ticket, and in a reply by a token.
+            let text = text.replace("granted doctor-", "ignored doctor-");
+            to_client.write_all(text.as_bytes()).await?;
+        }
+        anyhow::Ok(())
+    };
+    tokio::select! {
+        result = replies => result,
+        result = tokio::io::copy(&mut from_client, &mut to_server) => Ok(result.map(drop)?),
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn fails_if_notifications_are_lost() -> Result {
     let fixture = Fixture::new().await?;
-    let proxy = Proxy::to(fixture.server.port());
-    proxy.inject("$7\r\nmessage\r\n", Fault::Drop, usize::MAX);
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let (address, server_port) = (listener.local_addr()?, fixture.server.port());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(hide_grants(client, server_port));
+        }
+    });
     fixture
-        .run(&format!("doctor --url {}", proxy.url()))
+        .run(&format!("doctor --url redis://{address}?name=doctor"))
         .await?
         .assert_code(1)
         .assert_stdout("FAIL  latency")
