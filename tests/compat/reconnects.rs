@@ -1,4 +1,4 @@
-// Since 9cfa923, a cache does not renew its entries after a reconnect, so it relies on a writer of
+// Since 0.1.4, a cache does not renew its entries after a reconnect, so it relies on a writer of
 // the other build to ask again. Included by `rolling_upgrade.rs`, which defines `first_build` and
 // `second_build`.
 

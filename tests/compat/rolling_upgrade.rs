@@ -24,26 +24,26 @@ macro_rules! both_directions {
 }
 
 #[cfg(feature = "older-releases")]
-mod with_a99aae2 {
-    both_directions!(common, a99aae2, "scenarios.rs");
+mod with_0_1_0_first {
+    both_directions!(common, v0_1_0_first, "scenarios.rs");
     use common::run;
     on_backends!(redis, redisson, postgres, etcd, zookeeper);
 
     mod many_readers {
-        use a99aae2 as released;
+        use v0_1_0_first as released;
         include!("many_readers.rs");
     }
 
     mod long_queue {
-        use a99aae2 as released;
+        use v0_1_0_first as released;
         include!("long_queue.rs");
     }
 }
 
 #[cfg(feature = "older-releases")]
-mod with_e20b9cf {
-    both_directions!(common, e20b9cf, "scenarios.rs");
-    both_directions!(added, e20b9cf, "scenarios_e20b9cf.rs");
+mod with_0_1_0 {
+    both_directions!(common, v0_1_0, "scenarios.rs");
+    both_directions!(added, v0_1_0, "scenarios_0_1_0.rs");
     on_backends!(redis, redisson, postgres, mysql, etcd, zookeeper);
 
     async fn run(url: &str) -> anyhow::Result<()> {
@@ -52,22 +52,22 @@ mod with_e20b9cf {
     }
 
     mod many_readers {
-        use e20b9cf as released;
+        use v0_1_0 as released;
         include!("many_readers.rs");
     }
 
     mod job_runners {
-        use e20b9cf as released;
+        use v0_1_0 as released;
         include!("job_runners.rs");
         on_backends!(redis, postgres, mysql);
     }
 }
 
 #[cfg(feature = "older-releases")]
-mod with_ada51ee {
-    both_directions!(common, ada51ee, "scenarios.rs");
-    both_directions!(added_earlier, ada51ee, "scenarios_e20b9cf.rs");
-    both_directions!(added, ada51ee, "scenarios_ada51ee.rs");
+mod with_0_1_1 {
+    both_directions!(common, v0_1_1, "scenarios.rs");
+    both_directions!(added_earlier, v0_1_1, "scenarios_0_1_0.rs");
+    both_directions!(added, v0_1_1, "scenarios_0_1_1.rs");
     on_backends!(
         redis,
         redis_cluster,
@@ -86,23 +86,23 @@ mod with_ada51ee {
     }
 
     mod many_readers {
-        use ada51ee as released;
+        use v0_1_1 as released;
         include!("many_readers.rs");
     }
 
     mod volume_leases {
-        both_directions!(caches, ada51ee, "volume_leases.rs");
+        both_directions!(caches, v0_1_1, "volume_leases.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
     }
 }
 
 #[cfg(feature = "older-releases")]
-mod with_a7b18e9 {
-    both_directions!(common, a7b18e9, "scenarios.rs");
-    both_directions!(since_e20b9cf, a7b18e9, "scenarios_e20b9cf.rs");
-    both_directions!(since_ada51ee, a7b18e9, "scenarios_ada51ee.rs");
-    both_directions!(added, a7b18e9, "scenarios_a7b18e9.rs");
+mod with_0_1_2 {
+    both_directions!(common, v0_1_2, "scenarios.rs");
+    both_directions!(since_0_1_0, v0_1_2, "scenarios_0_1_0.rs");
+    both_directions!(since_0_1_1, v0_1_2, "scenarios_0_1_1.rs");
+    both_directions!(added, v0_1_2, "scenarios_0_1_2.rs");
     on_backends!(
         redis,
         redis_cluster,
@@ -116,29 +116,29 @@ mod with_a7b18e9 {
 
     async fn run(url: &str) -> anyhow::Result<()> {
         common::run(url).await?;
-        since_e20b9cf::run(url).await?;
-        since_ada51ee::run(url).await?;
+        since_0_1_0::run(url).await?;
+        since_0_1_1::run(url).await?;
         added::run(url).await
     }
 
     mod many_readers {
-        use a7b18e9 as released;
+        use v0_1_2 as released;
         include!("many_readers.rs");
     }
 
     mod volume_leases {
-        both_directions!(caches, a7b18e9, "volume_leases.rs");
+        both_directions!(caches, v0_1_2, "volume_leases.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
     }
 }
 
 #[cfg(feature = "older-releases")]
-mod with_76073e4 {
-    both_directions!(common, r76073e4, "scenarios.rs");
-    both_directions!(since_e20b9cf, r76073e4, "scenarios_e20b9cf.rs");
-    both_directions!(since_ada51ee, r76073e4, "scenarios_ada51ee.rs");
-    both_directions!(since_a7b18e9, r76073e4, "scenarios_a7b18e9.rs");
+mod with_0_1_3 {
+    both_directions!(common, v0_1_3, "scenarios.rs");
+    both_directions!(since_0_1_0, v0_1_3, "scenarios_0_1_0.rs");
+    both_directions!(since_0_1_1, v0_1_3, "scenarios_0_1_1.rs");
+    both_directions!(since_0_1_2, v0_1_3, "scenarios_0_1_2.rs");
     on_backends!(
         redis,
         redis_tls,
@@ -153,35 +153,35 @@ mod with_76073e4 {
 
     async fn run(url: &str) -> anyhow::Result<()> {
         common::run(url).await?;
-        since_e20b9cf::run(url).await?;
-        since_ada51ee::run(url).await?;
-        since_a7b18e9::run(url).await
+        since_0_1_0::run(url).await?;
+        since_0_1_1::run(url).await?;
+        since_0_1_2::run(url).await
     }
 
     mod many_readers {
-        use r76073e4 as released;
+        use v0_1_3 as released;
         include!("many_readers.rs");
     }
 
     mod volume_leases {
-        both_directions!(caches, r76073e4, "volume_leases.rs");
+        both_directions!(caches, v0_1_3, "volume_leases.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
     }
 
     mod signals {
-        both_directions!(caches, r76073e4, "signals.rs");
+        both_directions!(caches, v0_1_3, "signals.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql, etcd, zookeeper);
     }
 }
 
-mod with_9cfa923 {
-    both_directions!(common, r9cfa923, "scenarios.rs");
-    both_directions!(since_e20b9cf, r9cfa923, "scenarios_e20b9cf.rs");
-    both_directions!(since_ada51ee, r9cfa923, "scenarios_ada51ee.rs");
-    both_directions!(since_a7b18e9, r9cfa923, "scenarios_a7b18e9.rs");
-    both_directions!(added, r9cfa923, "scenarios_9cfa923.rs");
+mod with_0_1_4 {
+    both_directions!(common, v0_1_4, "scenarios.rs");
+    both_directions!(since_0_1_0, v0_1_4, "scenarios_0_1_0.rs");
+    both_directions!(since_0_1_1, v0_1_4, "scenarios_0_1_1.rs");
+    both_directions!(since_0_1_2, v0_1_4, "scenarios_0_1_2.rs");
+    both_directions!(added, v0_1_4, "scenarios_0_1_4.rs");
     on_backends!(
         redis,
         redis_tls,
@@ -196,36 +196,36 @@ mod with_9cfa923 {
 
     async fn run(url: &str) -> anyhow::Result<()> {
         common::run(url).await?;
-        since_e20b9cf::run(url).await?;
-        since_ada51ee::run(url).await?;
-        since_a7b18e9::run(url).await?;
+        since_0_1_0::run(url).await?;
+        since_0_1_1::run(url).await?;
+        since_0_1_2::run(url).await?;
         added::run(url).await
     }
 
     mod many_readers {
-        use r9cfa923 as released;
+        use v0_1_4 as released;
         include!("many_readers.rs");
     }
 
     mod long_queue {
-        use r9cfa923 as released;
+        use v0_1_4 as released;
         include!("long_queue.rs");
     }
 
     mod volume_leases {
-        both_directions!(caches, r9cfa923, "volume_leases.rs");
+        both_directions!(caches, v0_1_4, "volume_leases.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
     }
 
     mod signals {
-        both_directions!(caches, r9cfa923, "signals.rs");
+        both_directions!(caches, v0_1_4, "signals.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql, etcd, zookeeper);
     }
 
     mod reconnects {
-        both_directions!(caches, r9cfa923, "reconnects.rs");
+        both_directions!(caches, v0_1_4, "reconnects.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
     }

@@ -63,7 +63,7 @@ async fn kept_hold_excludes(client: &Client, token: i64) -> Result<()> {
     Ok(guard.unlock().await?)
 }
 
-mod of_a99aae2 {
+mod of_0_1_0_first {
     use super::*;
     use crate::support::service::{Service, zookeeper_shell};
 
@@ -72,13 +72,13 @@ mod of_a99aae2 {
     on_backends!(zookeeper);
 
     async fn run(url: &str) -> Result<()> {
-        let old = a99aae2::Client::connect(url).await?;
+        let old = v0_1_0_first::Client::connect(url).await?;
         store_and_open_common_data!(old, url);
         Ok(())
     }
 
     /// A fenced value is all that outlasts a ZooKeeper session. This one is written without
-    /// a99aae2, whose ZooKeeper client is slow to build.
+    /// 0.1.0-first, whose ZooKeeper client is slow to build.
     const ZNODE: &str = "/stock%value";
     const ZNODE_TOKEN: i64 = 640;
     const ZNODE_DATA: &str = "640 11 pairs";
@@ -101,7 +101,7 @@ mod of_a99aae2 {
     #[tokio::test(flavor = "multi_thread")]
     async fn recorded_znode_is_what_the_release_writes() -> Result<()> {
         let server = Service::zookeeper();
-        let old = a99aae2::Client::connect(server.url()).await?;
+        let old = v0_1_0_first::Client::connect(server.url()).await?;
         old.fenced("stock").set(ZNODE_TOKEN, "11 pairs").await?;
         let output = zookeeper_shell(server.port(), &[format!("get {ZNODE}")]);
         assert!(output.lines().any(|line| line == ZNODE_DATA), "{output}");
@@ -109,13 +109,13 @@ mod of_a99aae2 {
     }
 }
 
-mod of_e20b9cf {
+mod of_0_1_0 {
     use super::*;
 
     on_backends!(redis, redisson, postgres, mysql, etcd, zookeeper);
 
     async fn run(url: &str) -> Result<()> {
-        let old = e20b9cf::Client::connect(url).await?;
+        let old = v0_1_0::Client::connect(url).await?;
         let scheme = url.split(':').next();
         if matches!(scheme, Some("redisson" | "etcd" | "zookeeper")) {
             store_and_open_common_data!(old, url);
@@ -191,11 +191,11 @@ macro_rules! with_job_data {
 }
 
 #[cfg(feature = "older-releases")]
-with_job_data!(of_ada51ee, ada51ee);
+with_job_data!(of_0_1_1, v0_1_1);
 #[cfg(feature = "older-releases")]
-with_job_data!(of_a7b18e9, a7b18e9);
+with_job_data!(of_0_1_2, v0_1_2);
 #[cfg(feature = "older-releases")]
-with_job_data!(of_76073e4, r76073e4);
+with_job_data!(of_0_1_3, v0_1_3);
 
 #[cfg(feature = "older-releases")]
 async fn pause_can_be_ended(client: &Client) -> Result<()> {

@@ -12,10 +12,10 @@ fn definition(feature: &str) -> Option<&'static str> {
 
 #[test]
 fn released_features_exist() {
-    let a99aae2 = "redis fred driver tls postgres metrics prometheus etcd zookeeper cli";
-    let e20b9cf = "mysql network";
-    let ada51ee = "tls-aws-lc-rs any-tls clokwerk";
-    for feature in [a99aae2, e20b9cf, ada51ee].join(" ").split(' ') {
+    let v0_1_0_first = "redis fred driver tls postgres metrics prometheus etcd zookeeper cli";
+    let v0_1_0 = "mysql network";
+    let v0_1_1 = "tls-aws-lc-rs any-tls clokwerk";
+    for feature in [v0_1_0_first, v0_1_0, v0_1_1].join(" ").split(' ') {
         assert!(definition(feature).is_some(), "{feature} was removed");
     }
     assert_eq!(definition("unknown"), None);

@@ -1,8 +1,8 @@
 //! Pins the released API: signatures, trait implementations, error variants, JSON keys and
 //! behaviour, but not message wording. A change that needs an edit here is breaking.
 //!
-//! The modules `e20b9cf`, `ada51ee`, `a7b18e9`, `r76073e4` and `r9cfa923` cover what those releases
-//! added. The others cover a99aae2.
+//! A module that is named after a version covers what that release added. The others cover the first
+//! build of 0.1.0. `scripts/extract-release` has the commit of each release.
 
 /// Checks at compile time that each type satisfies the bounds.
 macro_rules! implements {
@@ -12,19 +12,19 @@ macro_rules! implements {
     }};
 }
 
-mod a7b18e9;
-mod ada51ee;
 mod bounds;
 mod client;
-mod e20b9cf;
 mod features;
 mod primitives;
-mod r76073e4;
-mod r9cfa923;
 mod signatures;
 mod spawned;
 #[path = "../support/mod.rs"]
 mod support;
+mod v0_1_0;
+mod v0_1_1;
+mod v0_1_2;
+mod v0_1_3;
+mod v0_1_4;
 
 use std::collections::HashSet;
 use std::error::Error;
@@ -115,10 +115,10 @@ fn check_released_api(url: String) -> TestResult {
         step(primitives::readers(&target, &a, &b)).await?;
         step(primitives::owners(&target, &a, &b)).await?;
         step(primitives::fenced(&target, &a, &b)).await?;
-        e20b9cf::check(&target, &a, &b).await?;
-        ada51ee::check(&target, &a, &b).await?;
-        a7b18e9::check(&target, &a, &b).await?;
-        step(r9cfa923::guard_call(&a, &b)).await?;
+        v0_1_0::check(&target, &a, &b).await?;
+        v0_1_1::check(&target, &a, &b).await?;
+        v0_1_2::check(&target, &a, &b).await?;
+        step(v0_1_4::guard_call(&a, &b)).await?;
         step(client::inspection(&target, &a, &b)).await?;
         step(client::hidden(&target, &a, &b)).await?;
         step(client::closing(&target, &a, &b)).await

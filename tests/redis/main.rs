@@ -61,7 +61,7 @@ mod time_limits;
 #[cfg(feature = "tls")]
 mod tls;
 mod tokens;
-mod upgrade_from_3657dff;
+mod upgrade_from_before_0_1_0;
 mod waiter_delay;
 mod watchdog;
 

@@ -22,7 +22,7 @@ fn released_file(path: &str) -> String {
 }
 
 fn v1() -> String {
-    released_file("a99aae2/lua/lock.v1.lua")
+    released_file("0.1.0-first/lua/lock.v1.lua")
 }
 
 /// Joins the parts in the order in which the release includes them.
@@ -33,19 +33,19 @@ fn joined(release: &str) -> String {
 }
 
 fn v3() -> String {
-    joined("ada51ee")
+    joined("0.1.1")
 }
 
 fn v4() -> String {
-    joined("a7b18e9")
+    joined("0.1.2")
 }
 
 fn v5() -> String {
-    joined("76073e4")
+    joined("0.1.3")
 }
 
 fn v6() -> String {
-    joined("9cfa923")
+    joined("0.1.4")
 }
 
 /// Returns version 1 with the three rules that later versions have added.
@@ -68,7 +68,7 @@ fn v2_with_current_rules() -> String {
         end
     ";
     const ANCHOR: &str = "return (permits_fit and limits_agree) or is_sole_owner";
-    let script = replace_once(&joined("e20b9cf"), ANCHOR, &[RULE, ANCHOR].concat());
+    let script = replace_once(&joined("0.1.0"), ANCHOR, &[RULE, ANCHOR].concat());
     let rule = smallest_limit("state.holder_count > 1", "state.limit", "hold.limit");
     replace_once(
         &script,
@@ -168,7 +168,7 @@ fn versions_share_the_summary_of_readers() {
 #[test]
 #[ignore = "needs the git history"]
 fn writers_of_every_version_repeat_wanted_and_sweep() {
-    for released in [v1(), joined("e20b9cf"), v3(), v4(), v5(), v6()] {
+    for released in [v1(), joined("0.1.0"), v3(), v4(), v5(), v6()] {
         crowds::check_writer_among_old_readers(&released);
     }
 }

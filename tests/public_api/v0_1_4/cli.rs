@@ -4,10 +4,10 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::load;
-use crate::ada51ee::cli::{command, get, stdout_of};
 use crate::support::sentinel::Sentinel;
 use crate::support::server::Server;
 use crate::support::time::with_timeout;
+use crate::v0_1_1::cli::{command, get, stdout_of};
 use crate::*;
 
 /// Polls the dashboard until its scan has found the caches.

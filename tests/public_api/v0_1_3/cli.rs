@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::ada51ee::cli::{command, stdout_of};
 use crate::support::server::Server;
+use crate::v0_1_1::cli::{command, stdout_of};
 use crate::*;
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-// What 9cfa923 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// What 0.1.4 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
 // `second_build`.
 
 use anyhow::Result;

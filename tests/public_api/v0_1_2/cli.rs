@@ -3,9 +3,9 @@
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::ada51ee::cli::{command, get, stdout_of};
 use crate::support::server::Server;
 use crate::support::time::with_timeout;
+use crate::v0_1_1::cli::{command, get, stdout_of};
 use crate::*;
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! What the release e20b9cf added, except `cli_support`, which is exempt from semantic versioning.
+//! What 0.1.0 added, except `cli_support`, which is exempt from semantic versioning.
 
 mod signatures;
 mod values;

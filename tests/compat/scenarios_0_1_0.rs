@@ -1,4 +1,4 @@
-// What e20b9cf added. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// What 0.1.0 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
 // `second_build`.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the release 76073e4 added. It has no new signatures.
+//! What 0.1.3 added. It has no new signatures.
 
 #[cfg(feature = "cli")]
 mod cli;

@@ -1,4 +1,4 @@
-//! What the release 9cfa923 added. It has no new flags, metrics, log fields or URL options.
+//! What 0.1.4 added. It has no new flags, metrics, log fields or URL options.
 //! [`spawned`](crate::spawned) covers the lookups that it made compile with a boxed error.
 
 #[cfg(feature = "cli")]

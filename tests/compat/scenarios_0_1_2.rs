@@ -1,4 +1,4 @@
-// What a7b18e9 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// What 0.1.2 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
 // `second_build`.
 
 use std::future::ready;

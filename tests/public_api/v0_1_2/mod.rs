@@ -1,4 +1,4 @@
-//! What the release a7b18e9 added, except `cli_support`, which is exempt from semantic versioning.
+//! What 0.1.2 added, except `cli_support`, which is exempt from semantic versioning.
 
 #[cfg(feature = "cli")]
 mod cli;

@@ -1,4 +1,4 @@
-// What ada51ee added, except for volume leases. Included by `rolling_upgrade.rs`, which defines
+// What 0.1.1 added, except for volume leases. Included by `rolling_upgrade.rs`, which defines
 // `first_build` and `second_build`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

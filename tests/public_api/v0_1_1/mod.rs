@@ -1,4 +1,4 @@
-//! What the release ada51ee added, except `cli_support`, which is exempt from semantic versioning.
+//! What 0.1.1 added, except `cli_support`, which is exempt from semantic versioning.
 
 #[cfg(feature = "cli")]
 pub mod cli;
