@@ -25,6 +25,7 @@ mod v0_1_1;
 mod v0_1_2;
 mod v0_1_3;
 mod v0_1_4;
+mod v0_1_5;
 
 use std::collections::HashSet;
 use std::error::Error;
