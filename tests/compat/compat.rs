@@ -39,6 +39,15 @@ macro_rules! on_backends {
         let cluster = crate::support::cluster::Cluster::start(3, 0).await;
         run(&cluster.redisson_url()).await
     }};
+    (@run postgres_socket) => {{
+        let server = crate::support::service::Service::postgres_with_socket();
+        run(&format!("{}?host={}", server.url(), server.directory().display())).await
+    }};
+    (@run mysql_socket) => {{
+        let server = crate::support::service::Service::mysql();
+        let socket = server.directory().join("socket");
+        run(&format!("{}?socket={}", server.url(), socket.display())).await
+    }};
     (@run $service:ident) => {{
         let server = crate::support::service::Service::$service();
         run(&server.url()).await

@@ -176,6 +176,7 @@ mod with_0_1_3 {
     }
 }
 
+#[cfg(feature = "older-releases")]
 mod with_0_1_4 {
     both_directions!(common, v0_1_4, "scenarios.rs");
     both_directions!(since_0_1_0, v0_1_4, "scenarios_0_1_0.rs");
@@ -228,5 +229,80 @@ mod with_0_1_4 {
         both_directions!(caches, v0_1_4, "reconnects.rs");
         use caches::run;
         on_backends!(redis, postgres, mysql);
+    }
+}
+
+mod with_0_1_5 {
+    both_directions!(common, v0_1_5, "scenarios.rs");
+    both_directions!(since_0_1_0, v0_1_5, "scenarios_0_1_0.rs");
+    both_directions!(since_0_1_1, v0_1_5, "scenarios_0_1_1.rs");
+    both_directions!(since_0_1_2, v0_1_5, "scenarios_0_1_2.rs");
+    both_directions!(since_0_1_4, v0_1_5, "scenarios_0_1_4.rs");
+    both_directions!(added, v0_1_5, "scenarios_0_1_5.rs");
+    on_backends!(
+        redis,
+        redis_tls,
+        redis_cluster,
+        redisson,
+        redisson_cluster,
+        postgres,
+        mysql,
+        etcd,
+        zookeeper
+    );
+
+    async fn run(url: &str) -> anyhow::Result<()> {
+        common::run(url).await?;
+        since_0_1_0::run(url).await?;
+        since_0_1_1::run(url).await?;
+        since_0_1_2::run(url).await?;
+        since_0_1_4::run(url).await?;
+        added::run(url).await
+    }
+
+    mod many_readers {
+        use v0_1_5 as released;
+        include!("many_readers.rs");
+    }
+
+    mod far_waiters {
+        mod upgrade {
+            use {lockwright as second_build, v0_1_5 as first_build};
+            include!("far_waiters.rs");
+        }
+
+        mod rollback {
+            use {lockwright as first_build, v0_1_5 as second_build};
+            include!("far_waiters.rs");
+        }
+    }
+
+    mod volume_leases {
+        both_directions!(caches, v0_1_5, "volume_leases.rs");
+        use caches::run;
+        on_backends!(redis, postgres, mysql);
+    }
+
+    mod signals {
+        both_directions!(caches, v0_1_5, "signals.rs");
+        use caches::run;
+        on_backends!(redis, postgres, mysql, etcd, zookeeper);
+    }
+
+    mod reconnects {
+        both_directions!(caches, v0_1_5, "reconnects.rs");
+        use caches::run;
+        on_backends!(redis, postgres, mysql);
+    }
+
+    mod fail_fast {
+        both_directions!(outages, v0_1_5, "fail_fast.rs");
+        use outages::run;
+        on_backends!(redis, postgres, mysql);
+    }
+
+    mod sockets {
+        use super::common::run;
+        on_backends!(postgres_socket, mysql_socket);
     }
 }
