@@ -24,14 +24,16 @@ async fn far_waiters_acquire_in_order() -> Result<()> {
     let far = first.fair_lock("a").on_wait(move |it| _ = report.send(Some(it)));
     let far = tokio::spawn(far.lock());
     with_timeout("the waiter", position.wait_for(Option::is_some)).await?;
-    let (report, mut position) = watch::channel(None);
+    let (report, mut last_position) = watch::channel(None);
     let last = second.fair_lock("a").on_wait(move |it| _ = report.send(Some(it)));
     let last = tokio::spawn(last.lock());
-    with_timeout("the last waiter", position.wait_for(Option::is_some)).await?;
+    with_timeout("the last waiter", last_position.wait_for(Option::is_some)).await?;
 
     drop(activity);
+    let at_head = position.wait_for(|it| *it == Some(0));
+    with_timeout_after("the head", Duration::from_secs(10), at_head).await?;
     guard.unlock().await?;
-    let far = with_timeout_after("the handoff", Duration::from_secs(10), far).await??;
+    let far = with_timeout("the handoff", far).await??;
     assert!(!last.is_finished());
     far.unlock().await?;
     Ok(with_timeout("the last handoff", last).await??.unlock().await?)
