@@ -103,6 +103,22 @@ async fn loss_is_reported_after_a_restart_and_by_a_release() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn refusal_that_follows_an_outage_at_start_is_reported() -> Result {
+    let server = Server::start_with(&["--requirepass", "sesame"]);
+    let proxy = Proxy::to(server.port());
+    proxy.refuse(true);
+    let client = Client::connect(proxy.url()).unavailable_after(SECOND).lazy()?;
+    let attempt = || futures_util::FutureExt::now_or_never(client.lock("a").fail_fast().lock());
+    let is_unavailable = || matches!(attempt(), Some(Err(LockError::Unavailable(_))));
+    eventually("the outage", is_unavailable).await;
+    proxy.refuse(false);
+    let is_refused = || matches!(attempt(), Some(Err(LockError::Refused(_))));
+    eventually("the refusal", is_refused).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn lazy_client_waits_for_its_first_connection_only() -> Result {
     let mut server = Server::start();
     let proxy = Proxy::to(server.port());

@@ -73,10 +73,11 @@ async fn repeat_handshake(session: Weak<Session>, server: String) {
         && session.ensure_open().is_ok()
     {
         let result = session.link.check_ready().await;
-        if matches!(result, Err(BackendError::Transient(_)))
-            && started.elapsed() >= session.link.unavailable_after
-        {
-            session.link.begin_outage();
+        if let Err(error) = &result {
+            // A refusal is not an outage: callers must get that error instead.
+            let is_transient = matches!(error, BackendError::Transient(_));
+            let is_overdue = started.elapsed() >= session.link.unavailable_after;
+            session.link.set_has_seen_failure(is_transient && is_overdue);
         }
         drop(session);
         match result {

@@ -49,12 +49,12 @@ impl Link {
 
     pub(in crate::engine) fn on_disconnected(&self) {
         if self.has_connected() {
-            self.begin_outage();
+            self.set_has_seen_failure(true);
         }
     }
 
-    pub(super) fn begin_outage(&self) {
-        self.outages.has_seen_failure.store(true, SeqCst);
+    pub(super) fn set_has_seen_failure(&self, has_seen_failure: bool) {
+        self.outages.has_seen_failure.store(has_seen_failure, SeqCst);
         self.outages.changed.notify_waiters();
     }
 
