@@ -32,12 +32,15 @@ async fn start_job(db: &mut Database, term: i64, job: &str) -> Result<()> {
 /// Waits to be elected, starts one job, and resigns. Returns the term.
 async fn schedule(name: &'static str) -> Result<i64> {
     let (client, mut db) = (Client::connect(support::url()).await?, database().await?);
-    let lead = async move |held: Held| {
+    let lock = client.lock("scheduler");
+    // `call` ends the term as soon as the lock is lost. Each write re-enters it, and finishes.
+    let lead = async |held: Held| {
         println!("{name} leads");
-        start_job(&mut db, held.token(), name).await?;
+        let write = async move |held: Held| start_job(&mut db, held.token(), name).await;
+        lock.call_to_completion(write).await?;
         Ok(held.token())
     };
-    client.lock("scheduler").call_to_completion(lead).await
+    lock.call(lead).await
 }
 
 #[tokio::main]

@@ -32,14 +32,16 @@ async fn run_host(host: u32) -> Result<()> {
     let client = Client::connect(support::url()).await?;
     let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
     let mut scheduler = AsyncScheduler::new();
+    let job_client = client.clone();
     scheduler.every(PERIOD_SECONDS.seconds()).run(move || {
-        let (client, report) = (client.clone(), report.clone());
+        let (client, report) = (job_client.clone(), report.clone());
         async move { drop(report.send(sync_prices(&client, host).await)) }
     });
     while reports.len() < TICKS {
         scheduler.run_pending().await;
         sleep(Duration::from_millis(50)).await;
     }
+    client.close().await; // waits for a job that has outlived its lock
     while let Ok(outcome) = reports.try_recv() {
         outcome?;
     }

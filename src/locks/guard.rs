@@ -152,14 +152,22 @@ impl Guard {
     /// # Examples
     ///
     /// ```no_run
+    /// # use anyhow::Result;
     /// # struct Transaction;
-    /// # impl Transaction { async fn execute(&self, _: &str) {} async fn commit(self) {} }
-    /// # async fn pay(guard: lockwright::Guard, transaction: Transaction) -> Result<(), Box<dyn std::error::Error>> {
-    /// transaction.execute(&guard.fence()?).await;
-    /// transaction.execute("UPDATE account SET balance = balance - 80 WHERE id = 7").await;
-    /// transaction.commit().await;
-    /// guard.unlock().await?;
-    /// # Ok(())
+    /// # impl Transaction {
+    /// #     async fn execute(&self, _: &str) -> Result<()> { Ok(()) }
+    /// #     async fn commit(self) -> Result<()> { Ok(()) }
+    /// # }
+    /// # async fn begin() -> Result<Transaction> { Ok(Transaction) }
+    /// # async fn pay(client: lockwright::Client) -> Result<()> {
+    /// // A write runs in `call_to_completion`, whose `Held` has the same method.
+    /// let debit = async |held: lockwright::Held| {
+    ///     let transaction = begin().await?;
+    ///     transaction.execute(&held.fence()?).await?;
+    ///     transaction.execute("UPDATE account SET balance = balance - 80 WHERE id = 7").await?;
+    ///     transaction.commit().await
+    /// };
+    /// client.lock("account:7").call_to_completion(debit).await
     /// # }
     /// ```
     pub fn fence(&self) -> Result<String, LockError> {

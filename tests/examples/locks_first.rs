@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use lockwright::{Client, Faults, Lock, LockError};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// In virtual time.
 const STEP: Duration = Duration::from_millis(100);
@@ -126,5 +126,24 @@ async fn scheduled_job_in_a_nested_call_to_completion_finishes_after_a_loss() ->
     assert!(!shop.is_recorded.load(SeqCst));
     shop.client.close().await;
     assert!(shop.is_recorded.load(SeqCst));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn slot_is_recorded_after_a_timeout_only_if_its_call_is_spawned() -> Result<()> {
+    for is_spawned in [true, false] {
+        let (shop, slot) = (Shop::open().await?, SystemTime::now());
+        let (lock, work) = (shop.lock("invoices"), shop.clone());
+        let inner = lock.clone();
+        let run = lock.call_once(slot, move |_| inner.call_to_completion(|_| work.record()));
+        let timed_out = match is_spawned {
+            true => timeout(STEP / 2, tokio::spawn(run)).await.is_err(),
+            false => timeout(STEP / 2, run).await.is_err(),
+        };
+        sleep(STEP).await;
+        assert!(timed_out && shop.is_recorded.load(SeqCst));
+        let again = lock.call_once(slot, async |_| anyhow::Ok(())).await?;
+        assert_eq!(again.is_none(), is_spawned);
+    }
     Ok(())
 }

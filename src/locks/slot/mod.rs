@@ -79,7 +79,9 @@ impl Lock {
     /// # Cancel safety
     ///
     /// Dropping the future drops `work` and releases the lock. The slot then counts as completed
-    /// only if the work had succeeded and the record was already being written.
+    /// only if the work had succeeded and the record was already being written. A job in a nested
+    /// `call_to_completion` finishes without a record, so **another host can run it again**. Spawn
+    /// this call if its caller can be dropped, as by a timeout or a `select!`.
     ///
     /// # Examples
     ///

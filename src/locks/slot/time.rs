@@ -36,7 +36,8 @@ const MAX_LEAD: Duration = Duration::from_secs(60);
 /// # let client = lockwright::Client::connect("memory://").await?;
 /// # async fn send_invoices() -> anyhow::Result<()> { Ok(()) }
 /// let this_hour = lockwright::current_slot(Duration::from_secs(3600))?;
-/// client.lock("invoices").call_once(this_hour, |_| send_invoices()).await?;
+/// let invoices = client.lock("invoices");
+/// invoices.call_once(this_hour, |_| invoices.call_to_completion(|_| send_invoices())).await?;
 /// # Ok(())
 /// # }
 /// ```
