@@ -58,7 +58,8 @@ fn _functions(config: Config) {
 /// These methods need no bound on the key.
 fn _without_a_key<K>(cache: &KeyedCache<K, Bare>) {
     type Any<K> = KeyedCache<K, Bare>;
-    let _: [fn(Any<K>, Duration) -> Any<K>; 4] = [
+    type Setting<K> = fn(Any<K>, Duration) -> Any<K>;
+    let _: [Setting<K>; 4] = [
         Any::lease,
         Any::max_age,
         Any::refresh_after,
