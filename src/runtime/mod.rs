@@ -4,6 +4,7 @@
 //! on either runs on the [`background`] thread, or is started with [`spawn`].
 
 mod exit;
+mod join;
 mod process_local;
 mod stall_monitor;
 mod task;
@@ -13,11 +14,13 @@ use std::pin::Pin;
 use std::sync::OnceLock;
 
 use futures_util::FutureExt;
-use futures_util::future::{AbortHandle, abortable};
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::task::{JoinHandle, unconstrained};
 
 pub(crate) use self::exit::{EXIT_TIMEOUT, ExitBudget};
+#[allow(unused_imports, reason = "only the Redis backends need `try_join_all`")]
+pub(crate) use self::join::{join_all, try_join_all};
 use self::process_local::ProcessLocal;
 #[allow(unused_imports, reason = "only the fred driver needs it")]
 pub(crate) use self::stall_monitor::{Stall, watch_stalls};
@@ -81,13 +84,16 @@ pub(crate) fn spawn(future: impl Future + Send + 'static) -> AbortHandle {
 
 /// Like [`spawn`], on any runtime.
 pub(crate) fn spawn_on(runtime: &Handle, future: impl Future + Send + 'static) -> AbortHandle {
+    spawn_boxed(runtime, future.map(drop).boxed())
+}
+
+fn spawn_boxed(runtime: &Handle, future: BoxFuture<'static, ()>) -> AbortHandle {
     let (future, handle) = abortable(future);
-    let future = future.map(drop);
     // A single worker has no peer to take over.
     if runtime.metrics().num_workers() == 1 {
         runtime.spawn(future);
     } else {
-        let task = Task::new(unconstrained(future).boxed());
+        let task = Task::new(future);
         stall_monitor::register(runtime, &task);
         task.move_to_new_host(runtime);
     }
@@ -155,7 +161,7 @@ pub(crate) fn send_now<F>(request: F) -> Option<JoinHandle<F::Output>>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let mut request = Box::pin(unconstrained(request));
+    let mut request = unconstrained(request.boxed());
     let is_pending = (&mut request).now_or_never().is_none();
     is_pending.then(|| tokio::spawn(request))
 }

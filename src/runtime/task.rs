@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{Abortable, BoxFuture};
 use tokio::runtime::Handle;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, unconstrained};
 
 use crate::sync::MutexExt;
 
@@ -20,14 +20,14 @@ pub(super) struct Task(Mutex<State>);
 
 struct State {
     /// `None` during a poll, and after completion.
-    future: Option<BoxFuture<'static, ()>>,
+    future: Option<Abortable<BoxFuture<'static, ()>>>,
     /// Identifies the current host. A former one must not poll, or it would take the wakeups.
     generation: u64,
     host: Option<AbortHandle>,
 }
 
 impl Task {
-    pub fn new(future: BoxFuture<'static, ()>) -> Arc<Self> {
+    pub fn new(future: Abortable<BoxFuture<'static, ()>>) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State {
             future: Some(future),
             generation: 0,
@@ -56,7 +56,7 @@ impl Task {
             return Poll::Ready(());
         };
         drop(state);
-        let poll = future.poll_unpin(cx);
+        let poll = unconstrained(&mut future).poll_unpin(cx).map(drop);
         if poll.is_pending() {
             self.0.lock_unpoisoned().future = Some(future);
         }
