@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::FutureExt;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +19,7 @@ use super::keys::hash_slot;
 use super::scripts::{Route, ScriptCall};
 use crate::protocol::{BackendError, Cause, Result, Strings};
 use crate::runtime;
+use crate::runtime::try_join_all;
 use crate::sync::MutexExt;
 use crate::url::HostPort;
 
@@ -79,9 +80,7 @@ impl Cluster {
             map: map.clone(),
         };
         if let Some(exit) = &config.exit {
-            let primaries = BTreeSet::from_iter(exit.slots.values());
-            let connect = |address: &Address| (address.clone(), refresher.connect(address));
-            let nodes = primaries.into_iter().map(connect).collect();
+            let nodes = refresher.nodes_at(exit.slots.values().collect(), &Nodes::new());
             let mut map = map.lock_unpoisoned();
             (map.nodes, map.ranges) = (nodes, (*exit.slots).clone());
         }
@@ -159,7 +158,7 @@ impl Cluster {
             && let Err(error) = &result
             && matches!(error.cause(), Cause::SlotMigrating(_))
         {
-            result = Box::pin(self.eval_migrating(&node, call)).await;
+            result = self.eval_migrating(&node, call).boxed().await;
         }
         result.map_err(|error| self.on_error(error))
     }
@@ -281,19 +280,12 @@ impl Refresher {
     async fn refresh(&self) {
         let current = self.map.lock_unpoisoned().nodes.clone();
         let fetched = fetch_slot_ranges(&current).await;
-        let addresses: BTreeSet<_> = match &fetched {
+        let addresses = match &fetched {
             Ok(assignments) => assignments.iter().map(|it| &it.primary).collect(),
             // The seeds are a last resort, because they may belong to another cluster by now.
             Err(_) => current.keys().chain(&self.seeds).collect(),
         };
-        let mut nodes = Nodes::new();
-        for address in addresses {
-            let existing = current.get(address).cloned();
-            nodes.insert(
-                address.clone(),
-                existing.unwrap_or_else(|| self.connect(address)),
-            );
-        }
+        let nodes = self.nodes_at(addresses, &current);
 
         let mut map = self.map.lock_unpoisoned();
         map.nodes = nodes;
@@ -301,9 +293,9 @@ impl Refresher {
             Ok(assignments) => {
                 map.unassigned = unassigned_slots(&assignments);
                 map.nodes.values().for_each(|node| node.forget_refused_slot());
-                let ranges =
-                    assignments.into_iter().map(|it| (*it.slots.end(), it.primary)).collect();
-                let former_ranges = std::mem::replace(&mut map.ranges, ranges);
+                let former_ranges = std::mem::take(&mut map.ranges);
+                map.ranges
+                    .extend(assignments.into_iter().map(|it| (*it.slots.end(), it.primary)));
                 map.pass_on_outages(&current, &former_ranges);
                 if former_ranges.values().any(|former| !map.nodes.contains_key(former)) {
                     (self.listener)(ConnectionEvent::PrimaryChanged);
@@ -311,6 +303,16 @@ impl Refresher {
             }
             Err(error) => map.last_error = error,
         }
+    }
+
+    /// Returns one connection per distinct address. Opens those that `current` lacks.
+    fn nodes_at(&self, addresses: Vec<&Address>, current: &Nodes) -> Nodes {
+        let mut nodes = Nodes::new();
+        for address in addresses {
+            let node = || current.get(address).cloned().unwrap_or_else(|| self.connect(address));
+            nodes.entry(address.clone()).or_insert_with(node);
+        }
+        nodes
     }
 
     fn connect(&self, address: &Address) -> Arc<Connection> {
@@ -354,9 +356,10 @@ async fn fetch_slot_ranges(nodes: &Nodes) -> Result<Vec<Assignment>> {
     let mut nodes: Vec<_> = nodes.iter().collect();
     // In random order, because a partitioned node keeps returning a stale map.
     fastrand::shuffle(&mut nodes);
-    nodes.sort_by_cached_key(|(_, node)| !node.is_connected());
+    let (connected, others): (Vec<_>, Vec<_>) =
+        nodes.into_iter().partition(|(_, node)| node.is_connected());
     let mut last_error = not_connected();
-    for (address, node) in nodes {
+    for (address, node) in connected.into_iter().chain(others) {
         last_error = match node.send(&["CLUSTER", "SLOTS"]).await {
             Ok(reply) if !reply.is_empty() => return Ok(parse_slot_ranges(&reply, address)),
             Ok(_) => {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
@@ -11,6 +10,7 @@ use super::error::{UNSUPPORTED_VERSION, is_closed_connection};
 use super::raw_connection::RawConnection;
 use super::scripts;
 use crate::protocol::{BackendError, Cause, Result};
+use crate::runtime::try_join_all;
 
 /// Reports the server's version, mode and role, and needs no ACL permission.
 pub const HELLO: &[&str] = &["HELLO", "3"];

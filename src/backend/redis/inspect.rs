@@ -1,11 +1,10 @@
 //! Lists locks: `SCAN` finds their keys, and the inspect script reads each lock atomically.
 
-use futures_util::future::try_join_all;
-
 use super::keys::{Keys, escape_glob};
 use super::router::Router;
 use super::scripts::{self, Route, ScriptCall};
 use crate::protocol::{BackendError, Cause, LockInfo, Result, Selection, codec};
+use crate::runtime::try_join_all;
 
 /// Small enough that a batch delays lock requests by only a few milliseconds.
 const LOCKS_PER_BATCH: usize = 100;
@@ -56,7 +55,7 @@ async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<Stri
 
 async fn run_script(router: &Router, keys: &[String]) -> Result<Vec<String>> {
     let call = ScriptCall::new(&scripts::INSPECT, keys, &[]).via(Route::FollowFirstKey);
-    match router.eval(&call).await {
+    match router.eval_boxed(&call).await {
         // Without permission for ASKING, a migrating lock is omitted rather than failing the listing.
         Err(error) if matches!(error.cause(), Cause::SlotMigrating(_)) => Ok(Vec::new()),
         result => Ok(result?.to_vec()),

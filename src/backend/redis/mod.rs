@@ -60,7 +60,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::join_all;
+use futures_util::FutureExt;
 use tokio::sync::mpsc::unbounded_channel;
 
 use self::batch::{Batcher, Executor, LockCommand, OperationNames};
@@ -82,6 +82,7 @@ use crate::protocol::{
     LockInfo, Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
 };
 use crate::runtime;
+use crate::runtime::join_all;
 use crate::url::{Topology, Transport, Url};
 
 const CAPABILITIES: Capabilities = Capabilities {
@@ -191,7 +192,7 @@ impl RedisBackend {
     }
 
     async fn eval(&self, call: ScriptCall) -> Result<Vec<String>> {
-        let lines = self.router.eval(&call).await;
+        let lines = self.router.eval_boxed(&call).await;
         let lines = lines.map_err(|cause| error::explain_foreign_data(cause, call.keys()))?;
         Ok(lines.to_vec())
     }
@@ -222,6 +223,14 @@ impl RedisBackend {
         let keys = [self.keys.fenced_value(name)];
         let call = ScriptCall::new(&scripts::FENCED, &keys, args);
         self.eval(call).await
+    }
+
+    #[allow(dead_code, reason = "used only by the CLI")]
+    async fn run_checks(&self) -> Vec<Check> {
+        let check = super::redisson::check_for_locks(&self.router, self.keys.namespace()).await;
+        let exposure = exposure::check(&self.config, &self.router.server_info().await);
+        let sentinels = sentinel::diagnose(&self.config.discovery).await;
+        exposure.into_iter().chain(sentinels).chain([check]).collect()
     }
 
     async fn list(&self, selection: Selection) -> Result<Vec<LockInfo>> {
@@ -322,8 +331,7 @@ impl Backend for RedisBackend {
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
         if operation == Operation::Revoke {
             // Each one reads the whole queue, so a batch of them could block the server for long.
-            return Box::pin(self.run(LockCommand::Apply(operation), slice::from_ref(request)))
-                .await;
+            return self.run(LockCommand::Apply(operation), slice::from_ref(request)).boxed().await;
         }
         self.batcher.submit(operation, request).await
     }
@@ -377,12 +385,10 @@ impl Backend for RedisBackend {
         Ok(self.router.server_info().await)
     }
 
-    #[allow(dead_code, reason = "used only by the CLI")]
+    // The vtable would otherwise link these checks into every application.
+    #[cfg(feature = "cli")]
     async fn diagnose(&self) -> Result<Vec<Check>> {
-        let check = super::redisson::check_for_locks(&self.router, self.keys.namespace()).await;
-        let exposure = exposure::check(&self.config, &self.router.server_info().await);
-        let sentinels = sentinel::diagnose(&self.config.discovery).await;
-        Ok(exposure.into_iter().chain(sentinels).chain([check]).collect())
+        Ok(self.run_checks().await)
     }
 
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {

@@ -30,7 +30,7 @@ pub async fn detect_polling(
         return Ok(());
     }
     let (key, channel) = ([keys.lock(name)], keys.channel(name));
-    let reply = router.eval(&ScriptCall::new(&scripts::PROBE, &key, &[&channel])).await?;
+    let reply = router.eval_boxed(&ScriptCall::new(&scripts::PROBE, &key, &[&channel])).await?;
     polling.decide(reply.concat() == "sharded");
     if polling.is_enabled() {
         tracing::info!("the server shards PUBLISH, so waiters poll");

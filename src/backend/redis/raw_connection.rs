@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -50,7 +52,14 @@ struct WaitResult {
 
 impl RawConnection {
     /// Connects, authenticates and subscribes to `channels`.
-    pub async fn connect(config: &ServerConfig, channels: &[&str]) -> Result<(Self, Subscription)> {
+    pub fn connect<'a>(
+        config: &'a ServerConfig,
+        channels: &'a [&'a str],
+    ) -> BoxFuture<'a, Result<(Self, Subscription)>> {
+        Self::open(config, channels).boxed()
+    }
+
+    async fn open(config: &ServerConfig, channels: &[&str]) -> Result<(Self, Subscription)> {
         let credentials = match &config.password {
             Some(source) => Some(source.credentials(config.user.as_deref()).await?),
             None => None,
@@ -107,8 +116,8 @@ impl RawConnection {
     }
 
     /// Sends a command on the first poll, and waits for its reply without a timeout.
-    pub async fn send(&self, command: &[&str]) -> Result<Vec<String>> {
-        Ok(self.exchange(&command.iter().collect()).await?.to_vec())
+    pub fn send<'a>(&'a self, command: &'a [&'a str]) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move { Ok(self.exchange(&command.iter().collect()).await?.to_vec()) })
     }
 
     /// Like [`send`](Self::send), without an allocation for each string.

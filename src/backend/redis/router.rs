@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 
 use super::cluster::Cluster;
 use super::config::{Discovery, ServerConfig};
@@ -11,6 +12,7 @@ use super::connection::{Connection, Listener};
 use super::exit::Exit;
 use super::scripts::{Script, ScriptCall};
 use crate::protocol::{BackendError, Result, ServerInfo, Strings};
+use crate::runtime::join_all;
 
 pub enum Router {
     /// A standalone server, or the current primary of a Sentinel group.
@@ -69,15 +71,20 @@ impl Router {
         match self {
             Self::Single(connection) => connection.eval(call).await,
             // Boxed to keep the future of a call to a single server small.
-            Self::Cluster(cluster) => Box::pin(cluster.eval(call)).await,
+            Self::Cluster(cluster) => cluster.eval(call).boxed().await,
         }
+    }
+
+    /// Like [`eval`](Self::eval), for the calls that neither acquire nor release.
+    pub fn eval_boxed<'a>(&'a self, call: &'a ScriptCall) -> BoxFuture<'a, Result<Strings>> {
+        self.eval(call).boxed()
     }
 
     /// Sends a command that uses only `key`, and changes nothing.
     pub async fn read(&self, key: &str, command: &[&str]) -> Result<Vec<String>> {
         match self {
             Self::Single(connection) => connection.send(command).await,
-            Self::Cluster(cluster) => Box::pin(cluster.read(key, command)).await,
+            Self::Cluster(cluster) => cluster.read(key, command).boxed().await,
         }
     }
 

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::connection::Connection;
 use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime;
+use crate::runtime::try_join_all;
 
 /// A slot that moves away and back between two rechecks loses its subscriptions unnoticed.
 const RESUBSCRIBE_AFTER: Duration = Duration::from_secs(30);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::inspect::read_holders;
 use crate::backend::redis::connection::Connection;
 use crate::backend::redis::router::Router;
 use crate::protocol::{BackendError, Check, Result, codec};
+use crate::runtime::join_all;
 
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 const READS_PER_BATCH: usize = 100;

@@ -6,8 +6,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
-
 use super::keys::{Keys, LockClass, queue_key};
 use crate::backend::redis::connection::Connection;
 use crate::backend::redis::keys::escape_glob;
@@ -15,6 +13,7 @@ use crate::backend::redis::router::Router;
 use crate::protocol::{
     ALL_PERMITS, BackendError, Cause, LockInfo, Result, Selection, TicketId, TicketInfo,
 };
+use crate::runtime::try_join_all;
 
 /// How many hashes are read concurrently.
 const READS_PER_BATCH: usize = 1000;

@@ -18,6 +18,7 @@ mod subscriptions;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
@@ -33,10 +34,10 @@ use super::redis::error::explain_foreign_data;
 use super::redis::ping::reachable_name;
 use super::redis::router::Router;
 use super::redis::scripts::{self, Route, ScriptCall};
-use super::redis::{sentinel, sharded};
+use super::redis::sharded;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Cause, Check, Closer, Event, Feature, Kind,
+    Backend, BackendError, BackendHandle, Capabilities, Cause, Closer, Event, Feature, Kind,
     LockInfo, Operation, Reply, Request, Result, Selection, ServerInfo, TOKENS_PER_GRANT,
     TicketAlphabet, codec,
 };
@@ -127,7 +128,7 @@ impl RedissonBackend {
         if self.is_cluster()
             && matches!(reply, Reply::Queued { .. })
             && let Some(wakeup) = wakeup
-            && Box::pin(self.subscribe_sharded(&channels, wakeup)).await?
+            && self.subscribe_sharded(&channels, wakeup).boxed().await?
         {
             // That subscription has its own connection, so Java may have released before it began.
             reply = self.run("queue", request).await?;
@@ -332,8 +333,9 @@ impl Backend for RedissonBackend {
         Ok(servers.into_iter().map(explain).collect())
     }
 
-    async fn diagnose(&self) -> Result<Vec<Check>> {
-        Ok(sentinel::diagnose(&self.config.discovery).await)
+    #[cfg(feature = "cli")]
+    async fn diagnose(&self) -> Result<Vec<crate::protocol::Check>> {
+        Ok(super::redis::sentinel::diagnose(&self.config.discovery).await)
     }
 }
 

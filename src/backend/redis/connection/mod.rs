@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::AbortHandle;
+use futures_util::FutureExt;
+use futures_util::future::{AbortHandle, BoxFuture};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -166,14 +167,14 @@ impl Connection {
     pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
         if call.route == Route::Bulk {
             let socket = self.wait_until_connected().await?;
-            return Box::pin(socket.bulk().exchange(&call.command)).await;
+            return socket.bulk().exchange(&call.command).boxed().await;
         }
         self.exchange(&call.command).await
     }
 
     /// Sends a command at most once.
-    pub async fn send(&self, command: &[&str]) -> Result<Vec<String>> {
-        Ok(self.exchange(&command.iter().collect()).await?.to_vec())
+    pub fn send<'a>(&'a self, command: &'a [&'a str]) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move { Ok(self.exchange(&command.iter().collect()).await?.to_vec()) })
     }
 
     async fn exchange(&self, command: &Strings) -> Result<Strings> {
@@ -184,7 +185,7 @@ impl Connection {
             if self.replicas == 0 {
                 return Ok(reply);
             }
-            Box::pin(self.confirm_replication(&socket, command, reply)).await
+            self.confirm_replication(&socket, command, reply).boxed().await
         });
         let result = raw.while_responsive(request).await.unwrap_or_else(|| {
             self.probe();
@@ -329,7 +330,7 @@ impl Connection {
             return current;
         }
         let mut state = self.state.clone();
-        let _ = Box::pin(timeout(RESPONSE_TIMEOUT, state.wait_for(is_settled))).await;
+        let _ = timeout(RESPONSE_TIMEOUT, state.wait_for(is_settled)).boxed().await;
         state.borrow().clone()
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -96,7 +97,7 @@ impl Supervisor {
     /// Connects, delivers messages until the socket becomes unusable, and returns the reason.
     async fn serve(&self, config: &ServerConfig) -> BackendError {
         let loading = *self.loading.lock_unpoisoned();
-        let handshake = handshake::establish(config, self.channel.as_deref(), loading);
+        let handshake = handshake::establish(config, self.channel.as_deref(), loading).boxed();
         let mut established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
             Ok(Ok(established)) => established,
             Ok(Err(error)) => return error,

@@ -144,18 +144,24 @@ impl Driver {
 
     /// fred does not wait for the reply to a subscription command, and delivers an error to the
     /// next command instead. A pipelined `HELLO` is there to receive it.
-    async fn change_subscription(&self, command: &str, channels: &[&str]) -> Result<(), Error> {
-        let pipeline = self.client.pipeline();
-        let channels = channels.to_vec();
-        let () = match command {
-            "SUBSCRIBE" => pipeline.subscribe(channels).await?,
-            "PSUBSCRIBE" => pipeline.psubscribe(channels).await?,
-            "SUNSUBSCRIBE" => pipeline.sunsubscribe(channels).await?,
-            _ => pipeline.unsubscribe(channels).await?,
-        };
-        let hello = CustomCommand::new("HELLO", ClusterHash::Random, false);
-        let () = pipeline.custom(hello, vec!["3"]).await?;
-        pipeline.last::<Value>().await.map(drop)
+    fn change_subscription<'a>(
+        &'a self,
+        command: &'a str,
+        channels: &'a [&'a str],
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let pipeline = self.client.pipeline();
+            let channels = channels.to_vec();
+            let () = match command {
+                "SUBSCRIBE" => pipeline.subscribe(channels).await?,
+                "PSUBSCRIBE" => pipeline.psubscribe(channels).await?,
+                "SUNSUBSCRIBE" => pipeline.sunsubscribe(channels).await?,
+                _ => pipeline.unsubscribe(channels).await?,
+            };
+            let hello = CustomCommand::new("HELLO", ClusterHash::Random, false);
+            let () = pipeline.custom(hello, vec!["3"]).await?;
+            pipeline.last::<Value>().await.map(drop)
+        })
     }
 
     pub async fn send(&self, command: &Strings) -> Result<Strings, String> {
@@ -173,7 +179,9 @@ impl Driver {
         // fred treats the confirmation of SSUBSCRIBE as an ordinary reply.
         if name.ends_with("SUBSCRIBE") && name != "SSUBSCRIBE" {
             let channels: Vec<_> = command.iter().skip(1).collect();
-            Box::pin(self.send_tracked_change(name, &channels)).await?;
+            self.send_tracked_change(name, &channels)
+                .await
+                .map_err(|_| "connection lost")??;
             return Ok(Strings::default());
         }
         let custom = match name {
@@ -192,7 +200,11 @@ impl Driver {
     }
 
     /// Changes the subscription, and records the outcome even if the caller is cancelled.
-    async fn send_tracked_change(&self, command: &str, channels: &[&str]) -> Result<(), String> {
+    fn send_tracked_change(
+        &self,
+        command: &str,
+        channels: &[&str],
+    ) -> oneshot::Receiver<Result<(), String>> {
         let mut id = 0;
         self.changes.send_modify(|changes| {
             id = changes.next_id;
@@ -202,7 +214,7 @@ impl Driver {
         let (driver, command) = (self.clone(), command.to_owned());
         let channels: Vec<_> = channels.iter().map(ToString::to_string).collect();
         let (sender, outcome) = oneshot::channel();
-        let mut change = Box::pin(unconstrained(async move {
+        let mut change = unconstrained(async move {
             let channels: Vec<_> = channels.iter().map(String::as_str).collect();
             let result = driver.change_subscription(&command, &channels).await;
             driver.changes.send_modify(|changes| {
@@ -213,13 +225,14 @@ impl Driver {
                 driver.close();
             }
             let _ = sender.send(result.map_err(error_text));
-        }));
+        })
+        .boxed();
         if (&mut change).now_or_never().is_none() {
             // The timeout ends the task if the socket closes without a reply.
             let _runtime = self.runtime.enter();
             runtime::spawn(async { timeout(CONNECT_TIMEOUT, change).await });
         }
-        outcome.await.map_err(|_| "connection lost")?
+        outcome
     }
 
     async fn confirm_earlier_changes(&self) -> Result<(), String> {
@@ -230,7 +243,7 @@ impl Driver {
         let is_settled = |changes: &SubscriptionChanges| {
             changes.has_failed || changes.pending.range(..next_id).next().is_none()
         };
-        match Box::pin(self.changes.subscribe().wait_for(is_settled)).await {
+        match self.changes.subscribe().wait_for(is_settled).boxed().await {
             Ok(changes) if !changes.has_failed => Ok(()),
             _ => Err("connection lost".to_owned()),
         }

@@ -2,14 +2,13 @@
 //!
 //! One Sentinel is enough to connect, so a fault in the others would first show during a failover.
 
-use futures_util::future::join_all;
-
 use super::reader::ViewReader;
 use super::{FAILOVER_CHANNELS, add_context, within};
 use crate::backend::redis::config::{Discovery, ServerConfig};
 use crate::backend::redis::driver::CONNECT_TIMEOUT;
 use crate::backend::redis::raw_connection::RawConnection;
 use crate::protocol::Check;
+use crate::runtime::join_all;
 
 /// Returns nothing if the client does not use Sentinel.
 pub async fn diagnose(discovery: &Discovery) -> Vec<Check> {

@@ -14,7 +14,6 @@ use std::future::pending;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -27,6 +26,7 @@ use super::driver::CONNECT_TIMEOUT;
 use super::raw_connection::RawConnection;
 use crate::backend::credentials::{PasswordSource, TrailingWhitespace};
 use crate::protocol::{BackendError, Cause, Result};
+use crate::runtime::join_all;
 use crate::sync::MutexExt;
 
 /// How long the first reply waits for those of the other Sentinels.
