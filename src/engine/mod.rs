@@ -42,6 +42,7 @@ mod session;
 
 use std::sync::Arc;
 
+pub use acquire::deadlock::Suspect;
 pub use acquire::table::{IdlePolicy, LockEntry, LockTable, MAX_STORED_NAME_BYTES, bound_name};
 pub use acquire::{Acquire, LockOptions};
 pub use cache::ended::EndedEntries;

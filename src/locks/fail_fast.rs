@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
@@ -14,7 +14,7 @@ use super::guard::{Guard, PerName};
 use super::lock::{Acquired, Lock, MAX_WAIT};
 use crate::engine::Session;
 use crate::error::{LockError, Lost};
-use crate::runtime::with_timers;
+use crate::runtime::{join_all, with_timers};
 
 impl Lock {
     /// Stops waiting for the lock's server while the client knows that it is unreachable. Use this
@@ -67,17 +67,11 @@ impl Lock {
         self
     }
 
-    /// Not inlined, because the unboxed future would enlarge the stack frame of every acquire.
-    #[inline(never)]
-    pub(super) fn acquire_failing_fast(
-        &self,
-        limit: Duration,
-    ) -> BoxFuture<'_, Result<Option<Acquired>, LockError>> {
-        Box::pin(self.acquire_usable(limit))
-    }
-
     /// Acquires the names that are usable, and starts over whenever those change.
-    async fn acquire_usable(&self, mut limit: Duration) -> Result<Option<Acquired>, LockError> {
+    pub(super) async fn acquire_usable(
+        &self,
+        mut limit: Duration,
+    ) -> Result<Option<Acquired>, LockError> {
         let (session, deadline) = (self.session(), Instant::now() + limit);
         loop {
             let usable = self.usable_names();
@@ -137,7 +131,7 @@ impl Guard {
                 released.await.unwrap_or(Ok(()))
             }
         });
-        let releases = join_all(releases);
+        let releases = join_all(PerName::from_iter(releases));
         Box::pin(async { with_timers(pin!(releases)).await.into_iter().collect() })
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
 use super::status::{self, MultiStatus, Status};
@@ -17,7 +17,7 @@ use crate::engine::{
 use crate::error::{LockError, LossReason, Lost};
 use crate::owner::Owner;
 use crate::protocol::{Feature, MAX_LEASE, Request};
-use crate::runtime::with_timers;
+use crate::runtime::{join_all, with_timers};
 use crate::telemetry::{self, HoldSpan};
 
 /// One element per name. A single name needs no allocation.
@@ -45,6 +45,7 @@ pub struct Guard {
 
 impl Guard {
     /// `token` is the one that all `parts` have been raised to.
+    #[inline]
     pub(super) fn new(
         parts: PerName<GuardPart>,
         entries: PerName<Arc<LockEntry>>,
@@ -255,11 +256,13 @@ impl Guard {
     }
 
     /// The guard must then be dropped.
-    pub(super) async fn keep(&mut self, time: Duration) -> Result<(), LockError> {
-        self.ensure_can_keep(time)?;
-        let keep = join_all(self.parts.drain(..).map(|part| part.keep(time)));
-        let kept = with_timers(pin!(keep)).await;
-        commit_kept(kept.into_iter().filter_map(Result::transpose)).map(drop)
+    pub(super) fn keep(&mut self, time: Duration) -> BoxFuture<'_, Result<(), LockError>> {
+        Box::pin(async move {
+            self.ensure_can_keep(time)?;
+            let keep = join_all(self.parts.drain(..).map(|part| part.keep(time)));
+            let kept = with_timers(pin!(keep)).await;
+            commit_kept(kept.into_iter().filter_map(Result::transpose)).map(drop)
+        })
     }
 
     pub(super) fn ensure_can_keep(&self, time: Duration) -> Result<(), LockError> {
@@ -392,12 +395,13 @@ impl Guard {
             if call.is_some() {
                 probe.get_or_insert_with(|| self.attach_probe()).on_poll(cx.waker());
             }
-            lost.get_or_insert_with(|| Box::pin(status::lost(self.status().views())))
-                .as_mut()
-                .poll(cx)
-                .map(|()| None)
+            lost.get_or_insert_with(|| self.lost_boxed()).as_mut().poll(cx).map(|()| None)
         })
         .await
+    }
+
+    fn lost_boxed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(status::lost(self.status().views()))
     }
 
     fn attach_probe(&self) -> Arc<Probe> {

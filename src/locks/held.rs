@@ -35,6 +35,7 @@ struct Shared {
 pub(super) struct FinishOnDrop(Held);
 
 impl FinishOnDrop {
+    #[inline]
     pub fn new(guard: &Guard) -> Self {
         Self(Held(Arc::new(Shared {
             first: guard.parts[0].view().clone(),
@@ -51,6 +52,7 @@ impl FinishOnDrop {
     }
 
     /// Invalidates the `Held`, and returns the time for which the work has asked to keep the lock.
+    #[inline]
     pub fn finish(&self) -> Option<Duration> {
         let Held(shared) = &self.0;
         shared.is_finished.store(true, SeqCst);

@@ -1,5 +1,6 @@
 //! The description of a lock, and the methods that acquire it.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::mem;
 use std::pin::{Pin, pin};
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::BoxFuture;
 use smallvec::smallvec;
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::Instant;
@@ -17,12 +18,12 @@ use super::guard::{Guard, PerName};
 use super::multi::Members;
 use super::validate;
 use crate::engine::{
-    self, Acquire, Awaited, Complete, Frames, GuardPart, LockEntry, LockOptions, Session,
+    self, Acquire, Awaited, Complete, Frames, GuardPart, LockEntry, LockOptions, Session, Suspect,
 };
 use crate::error::{LockError, LossReason};
 use crate::owner::Owner;
 use crate::protocol::Kind;
-use crate::runtime::with_timers;
+use crate::runtime::{join_all, with_timers};
 use crate::telemetry::{WaitOutcome, WaitSpan};
 
 /// Stands in for an unlimited wait without overflowing `Instant`.
@@ -306,11 +307,7 @@ impl Lock {
             consume_budget().now_or_never();
             Ok(Some(Acquired::from(part)))
         } else {
-            // Boxed to keep the fast-path future small.
-            let result = match self.fails_fast {
-                true => self.acquire_failing_fast(limit.min(self.timeout)).await,
-                false => Box::pin(self.acquire_slow(limit.min(self.timeout))).await,
-            };
+            let result = self.acquire_boxed(limit.min(self.timeout)).await;
             self.ensure_admitted().and(result)
         };
         span.outcome = match result {
@@ -363,6 +360,16 @@ impl Lock {
         }
     }
 
+    /// Keeps the fast-path future small. Not inlined, because the unboxed futures would enlarge the
+    /// stack frame of every acquire.
+    #[inline(never)]
+    fn acquire_boxed(&self, limit: Duration) -> BoxFuture<'_, Result<Option<Acquired>, LockError>> {
+        match self.fails_fast {
+            true => self.acquire_usable(limit).boxed(),
+            false => self.acquire_slow(limit).boxed(),
+        }
+    }
+
     pub(super) async fn acquire_slow(
         &self,
         limit: Duration,
@@ -373,11 +380,11 @@ impl Lock {
             let part = match (self.selection, &*self.entries) {
                 (Selection::All, [entry]) => acquire.run(entry, deadline).await?,
                 (Selection::Any, entries) => {
-                    Box::pin(engine::acquire_any(acquire, entries, deadline)).await?
+                    engine::acquire_any(acquire, entries, deadline).await?
                 }
                 (Selection::All, entries) => {
                     let options = self.options_by_name();
-                    let all = Box::pin(engine::acquire_all(entries, options, deadline)).await?;
+                    let all = engine::acquire_all(entries, options, deadline).boxed().await?;
                     return Ok(all.map(Acquired::from));
                 }
             };
@@ -447,18 +454,21 @@ impl Lock {
                 let _recorded = Frames::record_wait(|| Awaited::Lock(self.display_name()));
                 return wait.await;
             }
-            let watch = Box::pin(async {
-                let _recorded = Frames::record_wait(|| Awaited::Lock(self.display_name()));
-                join_all(suspects.iter().map(|it| it.watch())).await;
-                std::future::pending().await
-            });
             tokio::select! {
                 biased;
                 output = &mut wait => output,
-                never = watch => never,
+                never = self.watch_suspects(suspects) => match never {},
             }
         };
         with_timers(pin!(watched)).await
+    }
+
+    fn watch_suspects(&self, suspects: Vec<Suspect>) -> BoxFuture<'_, Infallible> {
+        Box::pin(async move {
+            let _recorded = Frames::record_wait(|| Awaited::Lock(self.display_name()));
+            join_all(suspects.iter().map(Suspect::watch)).await;
+            std::future::pending().await
+        })
     }
 
     pub(super) fn display_name(&self) -> String {

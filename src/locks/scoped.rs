@@ -224,7 +224,7 @@ impl Scope {
         };
         // The waits are boxed to keep each level of a recursion small.
         let ended = match requested_keep {
-            Some(time) => Box::pin(guard.keep(time)).await,
+            Some(time) => guard.keep(time).await,
             None if guard.fails_fast => guard.end_failing_fast().await.map_err(LockError::from),
             None => {
                 let released = match guard.end().map(|release| release.map(wait_boxed)) {

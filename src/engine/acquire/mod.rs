@@ -12,6 +12,8 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout};
 
 pub use strategy::{Acquire, LockOptions};
@@ -76,7 +78,7 @@ impl Acquire<'_> {
     pub async fn run(&self, entry: &Arc<LockEntry>, deadline: Instant) -> AcquireResult {
         // The less common paths are boxed to keep this future small.
         while let Some(found) = self.find(entry)? {
-            match Box::pin(self.reenter(entry, found, deadline)).await? {
+            match self.reenter(entry, found, deadline).boxed().await? {
                 Reentry::Entered(part) => return Ok(Some(part)),
                 Reentry::TimedOut => return Ok(None),
                 Reentry::Rejected(Rejection::Deadlock) => return Err(LockError::Deadlock),
@@ -85,9 +87,18 @@ impl Acquire<'_> {
             }
         }
         match &self.owner {
-            Some(owner) => Box::pin(self.run_as_owner(entry, owner, deadline)).await,
+            Some(owner) => self.run_as_owner(entry, owner, deadline).boxed().await,
             None => Ok(self.run_strategy(entry, deadline).await?.map(GuardPart::direct)),
         }
+    }
+
+    /// Like [`run`](Self::run), for one name of several.
+    pub fn run_boxed<'a>(
+        &'a self,
+        entry: &'a Arc<LockEntry>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, AcquireResult> {
+        self.run(entry, deadline).boxed()
     }
 
     /// Wraps a hold that the backend has granted. An owner's hold joins or starts its holder.
@@ -150,6 +161,7 @@ impl Acquire<'_> {
     fn find(&self, entry: &LockEntry) -> Result<Option<Found>, LockError> {
         let caller = match self.enclosing(entry) {
             Some((_, false)) => return Err(LockError::Lost),
+            None if self.owner.is_none() => return Ok(None),
             enclosing => enclosing.map(|(view, _)| view),
         };
         let owner_slot = self.owner.as_ref().map(|owner| entry.owners().slot(owner));

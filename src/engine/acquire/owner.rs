@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::strategy::{Acquire, ClaimResult};
@@ -128,7 +129,7 @@ impl Acquire<'_> {
         };
         // Every read has ended, including the owner's, so this is no longer an upgrade.
         drop(placeholder);
-        Box::pin(self.run_strategy(entry, deadline)).await
+        self.run_strategy(entry, deadline).boxed().await
     }
 }
 

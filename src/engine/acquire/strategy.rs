@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use super::table::{LockEntry, QueueKey};
@@ -138,10 +139,10 @@ impl<'a> Acquire<'a> {
         let acquired = match self.strategy {
             Strategy::LocalQueue => self.via_local_queue(entry, wait).await?,
             Strategy::OwnerInLocalQueue => {
-                Box::pin(self.via_owner_in_local_queue(entry, wait)).await?
+                self.via_owner_in_local_queue(entry, wait).boxed().await?
             }
             Strategy::SharedRead => self.via_shared_read(entry, wait).await?,
-            Strategy::Permit => Box::pin(self.via_permit(entry, wait)).await?,
+            Strategy::Permit => self.via_permit(entry, wait).boxed().await?,
             Strategy::Dedicated => self.via_dedicated_ticket(entry, wait).await?,
         };
         if let Some(claim) = &acquired {
@@ -207,7 +208,7 @@ impl<'a> Acquire<'a> {
     async fn via_shared_read(&self, entry: &LockEntry, wait: &Wait<'_>) -> ClaimResult {
         let Some(mut turn) = entry.turn(self.queue_key(entry), wait.deadline).await? else {
             // Another reader having the turn does not mean that the lock is busy.
-            return Box::pin(self.try_once(entry)).await;
+            return self.try_once(entry).boxed().await;
         };
         if let Some(permit) = entry.join_shared_read(self.queue_key(entry)) {
             return Ok(Some(Claim::permit(permit)));
@@ -226,7 +227,7 @@ impl<'a> Acquire<'a> {
         let queue = entry.queue(key);
         let request_permit = async |wait: &Wait<'_>| {
             let mut ticket = self.new_ticket(entry);
-            let token = Box::pin(ticket.acquire(wait)).await?;
+            let token = ticket.acquire(wait).boxed().await?;
             Ok(token.map(|_| Claim::permit(Permit::new(ticket, queue.clone()))))
         };
         if queue.has_long_holds() {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use std::{mem, ptr};
 
+use futures_util::FutureExt;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use smallvec::SmallVec;
@@ -204,7 +205,7 @@ impl LockEntry {
             return Ok(Some(turn));
         }
         // Boxed, because an uncontended acquire needs no timer.
-        Box::pin(self.wait_for_turn(queue, key, deadline)).await
+        self.wait_for_turn(queue, key, deadline).boxed().await
     }
 
     async fn wait_for_turn(

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::release::deferred::defer;
@@ -53,36 +55,35 @@ impl CachedRead {
     }
 
     /// Renews the hold until it is known to be either valid or invalid.
-    pub fn revalidate(
-        &self,
-        priority: Priority,
-    ) -> impl Future<Output = Result<(), LockError>> + Send + use<> {
+    pub fn revalidate(&self, priority: Priority) -> BoxFuture<'static, Result<(), LockError>> {
         let (session, ticket) = (self.session.clone(), self.ticket.clone());
-        async move {
+        Box::pin(async move {
             while ticket.standing() == Standing::Unconfirmed {
                 let lock = &*ticket.request.lock;
                 tracing::trace!(lock, "a cached value is revalidated after a disconnect");
                 session.with_retry_in_window(|| confirm(&session, &ticket, priority)).await?;
             }
             Ok(())
-        }
+        })
     }
 }
 
 /// Asks the backend whether a hold has lasted since its grant. If the caller has had another read lock
 /// since before this call, nothing has been written under the name since that grant.
-pub async fn is_unbroken(
-    session: &Arc<Session>,
-    ticket: &Arc<Ticket>,
-) -> Result<bool, BackendError> {
-    let sent_at = ticket.now();
-    let (backend, hold) = (session.backend.clone(), ticket.clone());
-    let renewal = async move { backend.call(Operation::Renew, &hold.request).await };
-    // The caller has waited for the window once, and a writer may be waiting for its new hold.
-    let reply = session.in_window(&ticket.request.lock, Priority::Immediate, renewal).await?;
-    apply_renewal(session, ticket, reply, sent_at);
-    // A duplicate of the first request can have recreated a revoked hold, with a higher token.
-    Ok(matches!(reply, Reply::Granted(grant) if grant.token <= ticket.last_token()))
+pub fn is_unbroken<'a>(
+    session: &'a Arc<Session>,
+    ticket: &'a Arc<Ticket>,
+) -> BoxFuture<'a, Result<bool, BackendError>> {
+    Box::pin(async move {
+        let sent_at = ticket.now();
+        let (backend, hold) = (session.backend.clone(), ticket.clone());
+        let renewal = async move { backend.call(Operation::Renew, &hold.request).await };
+        // The caller has waited for the window once, and a writer may be waiting for its new hold.
+        let reply = session.in_window(&ticket.request.lock, Priority::Immediate, renewal).await?;
+        apply_renewal(session, ticket, reply, sent_at);
+        // A duplicate of the first request can have recreated a revoked hold, with a higher token.
+        Ok(matches!(reply, Reply::Granted(grant) if grant.token <= ticket.last_token()))
+    })
 }
 
 impl Drop for CachedRead {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{join_all, select_all};
+use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::timing::{POLL_INTERVAL, default_lease};
@@ -14,6 +14,7 @@ use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
 use crate::protocol::signal::ANSWER;
 use crate::protocol::{Feature, Kind, TicketInfo, TicketTags};
+use crate::runtime::join_all;
 
 pub struct Signal {
     pub lock: Arc<str>,

@@ -16,6 +16,7 @@ use std::mem;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
 
+use futures_util::FutureExt;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
@@ -179,7 +180,7 @@ impl Turn {
             return Ok(Some(token));
         }
         if let Some(hold) = &*self.slot
-            && !Box::pin(hold.refill_tokens()).await
+            && !hold.refill_tokens().boxed().await
         {
             *self.slot = None;
         }

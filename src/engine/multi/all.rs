@@ -66,7 +66,7 @@ impl Member<'_> {
     }
 
     async fn run(self, deadline: Instant) -> AcquireResult {
-        self.acquire.run(self.entry, deadline).await
+        self.acquire.run_boxed(self.entry, deadline).await
     }
 }
 

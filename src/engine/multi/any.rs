@@ -27,7 +27,7 @@ pub async fn acquire_any(
         candidates.truncate((entries.len() / 16).max(2));
     }
     for entry in candidates {
-        match acquire.run(entry, Instant::now()).await {
+        match acquire.run_boxed(entry, Instant::now()).await {
             Ok(None) | Err(LockError::Deadlock) => {}
             // A caller that can wait also tolerates a longer outage than one attempt does.
             Err(LockError::Unavailable(_)) if can_wait() => break,
@@ -40,7 +40,7 @@ pub async fn acquire_any(
 
     // Returning drops the other attempts, which releases any surplus grants.
     let mut attempts: FuturesUnordered<_> =
-        entries.iter().map(|entry| acquire.run(entry, deadline)).collect();
+        entries.iter().map(|entry| acquire.run_boxed(entry, deadline)).collect();
     let mut fallback = Ok(None);
     while let Some(result) = attempts.next().await {
         match result {

@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::engine::lease::waiters::MIN_OUTAGE;
@@ -13,6 +12,7 @@ use crate::engine::reentry::part::{GuardPart, Release};
 use crate::engine::session::Session;
 use crate::engine::session::tasks::TaskOutput;
 use crate::error::Lost;
+use crate::runtime::join_all;
 
 /// Its parts expire after one lease if the future that owns it is no longer polled.
 pub struct Partial {

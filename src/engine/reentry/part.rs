@@ -15,6 +15,7 @@ use crate::engine::local::claim::Claim;
 use crate::error::{LockError, Lost};
 use crate::owner::Owner;
 use crate::protocol::{Kind, Operation};
+use crate::runtime;
 
 /// One guard of one name. It owns either a claim, or a guard in a holder's record.
 pub struct GuardPart {
@@ -241,7 +242,7 @@ impl Release {
         match self {
             Self::One(hold) => hold.release().await,
             Self::Several(holds) => {
-                let releases = Box::pin(join_all(holds.into_iter().map(OwnedTicket::release)));
+                let releases = runtime::join_all(holds.into_iter().map(OwnedTicket::release));
                 // The holder's own hold is the last, and the only one whose loss matters.
                 releases.await.pop().unwrap_or(Ok(()))
             }

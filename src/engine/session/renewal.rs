@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
@@ -166,30 +167,33 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
 }
 
 /// Renews a cache's hold through the window, unless another renewal has confirmed it by its turn.
-pub(in crate::engine) async fn confirm(
-    session: &Arc<Session>,
-    ticket: &Arc<Ticket>,
+pub(in crate::engine) fn confirm<'a>(
+    session: &'a Arc<Session>,
+    ticket: &'a Arc<Ticket>,
     priority: Priority,
-) -> Result<()> {
-    let (owner, hold) = (session.clone(), ticket.clone());
-    let renewal = async move {
-        // An entry lapses during an outage. Success without a request would then restart its lookup's
-        // wait for `unavailable_after`.
-        let is_outage = || !hold.is_volume() && !owner.backend.is_connected_for(&hold.request.lock);
-        if hold.needs_revalidation() && (hold.is_held() || is_outage()) {
-            owner.link.ensure_usable(owner.link.locate_caller())?;
-            let request = Request {
-                lease: hold.current_lease(),
-                ..hold.request.clone()
-            };
-            let sent_at = hold.now();
-            let reply = owner.backend.call(Operation::Renew, &request).await?;
-            owner.link.on_reply();
-            apply_renewal(&owner, &hold, reply, sent_at);
-        }
-        Ok(())
-    };
-    session.in_window(&ticket.request.lock, priority, renewal).await
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let (owner, hold) = (session.clone(), ticket.clone());
+        let renewal = async move {
+            // An entry lapses during an outage. Success without a request would then restart its lookup's
+            // wait for `unavailable_after`.
+            let is_outage =
+                || !hold.is_volume() && !owner.backend.is_connected_for(&hold.request.lock);
+            if hold.needs_revalidation() && (hold.is_held() || is_outage()) {
+                owner.link.ensure_usable(owner.link.locate_caller())?;
+                let request = Request {
+                    lease: hold.current_lease(),
+                    ..hold.request.clone()
+                };
+                let sent_at = hold.now();
+                let reply = owner.backend.call(Operation::Renew, &request).await?;
+                owner.link.on_reply();
+                apply_renewal(&owner, &hold, reply, sent_at);
+            }
+            Ok(())
+        };
+        session.in_window(&ticket.request.lock, priority, renewal).await
+    })
 }
 
 /// Renews one hold, optionally raising its token. Returns the backend's token if it is still held.

@@ -66,7 +66,7 @@ impl Tasks {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let mut task = Box::pin(task);
+        let mut task = task.boxed();
         let timers = enter_durable_timers(&self.runtime);
         let is_pending = unconstrained(&mut task).now_or_never().is_none();
         drop(timers);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::flight::{FlightLeader, Loaded};
 use super::miss::Miss;
 use super::read_lock::{Protection, priority};
@@ -50,7 +52,7 @@ impl<T> Miss<'_, T> {
     }
 
     /// Returns the renewal that an entry needs after a disconnect.
-    fn renewal(&self) -> Option<impl Future<Output = Result<(), LockError>> + use<T>> {
+    fn renewal(&self) -> Option<BoxFuture<'static, Result<(), LockError>>> {
         self.core.store.find(self.key, |entry| {
             (self.options.status(entry) == Standing::Unconfirmed)
                 .then(|| entry.read.revalidate(priority()))
@@ -75,7 +77,7 @@ impl<T> Miss<'_, T> {
             let generation = protection.generation.as_ref()?;
             let is_candidate = self.options.status(entry) == Standing::Lapsed
                 && generation.is_same_as(&entry.generation);
-            let is_unbroken = || Box::pin(entry.read.is_unbroken());
+            let is_unbroken = || entry.read.is_unbroken();
             is_candidate.then(|| (entry.value.clone(), entry.loaded_at, is_unbroken()))
         });
         if let Some((value, at, is_unbroken)) = lapsed

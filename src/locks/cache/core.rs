@@ -60,6 +60,15 @@ struct Weighed<'a, T> {
     weight: u32,
 }
 
+/// The parts of a [`Core`] that acquire read locks. They are not generic, so the code that uses them
+/// is compiled once.
+#[derive(Clone, Copy)]
+pub struct LockSource<'a> {
+    pub locks: &'a Locks,
+    pub volumes: &'a Volumes,
+    pub ended: &'a Arc<EndedEntries>,
+}
+
 /// Maps keys to locks.
 pub enum Locks {
     /// The only key is the empty string.
@@ -166,7 +175,7 @@ impl Locks {
     pub fn entry(&self, key: &str) -> Arc<LockEntry> {
         match self {
             Self::Single(entry) => entry.clone(),
-            Self::Keyed { table, name, .. } => table.entry(format!("{name}:{key}")),
+            Self::Keyed { table, name, .. } => table.entry([name, ":", key].concat()),
         }
     }
 
@@ -467,6 +476,14 @@ impl<T> Core<T> {
             }
         });
         Sweeper(task)
+    }
+
+    pub fn lock_source(&self) -> LockSource<'_> {
+        LockSource {
+            locks: &self.locks,
+            volumes: &self.volumes,
+            ended: &self.ended,
+        }
     }
 
     pub fn id(&self) -> usize {

@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::time::{Instant, sleep};
 
@@ -41,35 +42,38 @@ pub async fn detect(key: &LockEntry) -> Arc<str> {
     if !Frames::current().has_reentrant_caller() {
         return pending().await;
     }
-    Box::pin(chase(key)).await
+    chase(key).await
 }
 
-async fn chase(key: &LockEntry) -> Arc<str> {
-    let own = Arc::<str>::from(format!("{PROBE_PREFIX}{:016x}", hash(&key.name)));
-    let (started, mut signals) = (Instant::now(), Signals::new(key.session()));
-    loop {
-        signals.keep_until(Instant::now() + PROBE_INTERVAL).await;
-        let held = awaited_locks();
-        let mut labels = BTreeSet::from_iter(held.first().map(|_| own.clone()));
-        for Probe {
-            label,
-            held,
-            listed_at,
-        } in probes_for(held).await
-        {
-            if label == own && listed_at - started >= MIN_CYCLE_TIME {
-                return held;
+fn chase(key: &LockEntry) -> BoxFuture<'_, Arc<str>> {
+    Box::pin(async move {
+        let own = Arc::<str>::from(format!("{PROBE_PREFIX}{:016x}", hash(&key.name)));
+        let (started, mut signals) = (Instant::now(), Signals::new(key.session()));
+        loop {
+            signals.keep_until(Instant::now() + PROBE_INTERVAL).await;
+            let held = awaited_locks();
+            let mut labels = BTreeSet::new();
+            labels.extend(held.first().map(|_| own.clone()));
+            for Probe {
+                label,
+                held,
+                listed_at,
+            } in probes_for(held).await
+            {
+                if label == own && listed_at - started >= MIN_CYCLE_TIME {
+                    return held;
+                }
+                labels.extend(Some(label).filter(|label| *label > own));
             }
-            labels.extend(Some(label).filter(|label| *label > own));
+            let (lock, kind) = (&key.name, Kind::Read);
+            let signal = |label| Signal {
+                lock: lock.clone(),
+                kind,
+                label,
+            };
+            signals.replace(labels.into_iter().map(signal).collect()).await;
         }
-        let (lock, kind) = (&key.name, Kind::Read);
-        let signal = |label| Signal {
-            lock: lock.clone(),
-            kind,
-            label,
-        };
-        signals.replace(labels.into_iter().map(signal).collect()).await;
-    }
+    })
 }
 
 impl Lock {
@@ -85,7 +89,7 @@ impl Lock {
         }
         // Most waits end before this, and then allocate nothing.
         sleep(PROBE_INTERVAL).await;
-        Box::pin(self.relay()).await
+        self.relay().boxed().await
     }
 
     async fn relay(&self) -> Infallible {
@@ -103,10 +107,11 @@ impl Lock {
         let mut held = awaited_locks();
         // A callee that waits for its sibling would find the probes that it has passed on.
         held.retain(|view| self.names().all(|name| name != view.name()));
-        let labels = BTreeSet::from_iter(probes_for(held).await.into_iter().map(|it| it.label));
+        let mut passed_on = BTreeSet::new();
+        passed_on.extend(probes_for(held).await.into_iter().map(|it| it.label));
         let mut relayed = Vec::new();
         for (entry, options) in self.awaited_members().take(MAX_CONCURRENT_REQUESTS) {
-            relayed.extend(labels.iter().map(|label| Signal {
+            relayed.extend(passed_on.iter().map(|label| Signal {
                 lock: entry.name.clone(),
                 kind: options.kind,
                 label: label.clone(),

@@ -49,7 +49,7 @@ impl<T> LoadKey<T> {
 
 impl<T> LoadJob<T> {
     /// `keys` are sorted by name.
-    pub fn new(core: Arc<Core<T>>, options: &Options, keys: PerKey<LoadKey<T>>) -> Box<Self> {
+    pub fn new(core: Arc<Core<T>>, options: &Options, keys: PerKey<LoadKey<T>>) -> Self {
         let load = Load::new(core.id(), keys.iter().map(|key| key.name.clone()).collect());
         let (leaders, protections): (PerKey<_>, _) =
             keys.into_iter().map(|key| (key.leader, key.protection)).unzip();
@@ -66,12 +66,12 @@ impl<T> LoadJob<T> {
                 });
             }
         }
-        Box::new(Self {
+        Self {
             leaders,
             scope,
             core,
             started_at,
-        })
+        }
     }
 
     pub fn leaders(&self) -> impl Iterator<Item = &FlightLeader<T>> {
@@ -84,29 +84,36 @@ impl<T> LoadJob<T> {
     }
 
     /// Runs the load, caches its values, and reports to the followers. `share` gives them its error.
-    pub async fn run<E>(
-        mut self: Box<Self>,
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` would store the job twice"
+    )]
+    pub fn run<E>(
+        mut self,
         load: impl Future<Output = Result<Values<T>, E>>,
         share: impl Fn(&E) -> Option<SharedError>,
-    ) -> Result<Result<Values<T>, E>, LockError> {
-        let leaders: PerKey<_> = self.leaders.iter().flatten().collect();
-        let result = flight::drive(&leaders, pin!(self.scope.run(&self.core, load))).await;
-        drop(leaders);
-        let error = match result {
-            Ok(Ok(values)) => {
-                self.deliver(&values);
-                return Ok(Ok(values));
-            }
-            Ok(Err(error)) => {
-                for leader in self.leaders() {
-                    leader.fail(share(&error), self.scope.load.clone());
+    ) -> impl Future<Output = Result<Result<Values<T>, E>, LockError>> {
+        async move {
+            let leaders: PerKey<_> = self.leaders.iter().flatten().collect();
+            let source = self.core.lock_source();
+            let result = flight::drive(&leaders, pin!(self.scope.run(source, load))).await;
+            drop(leaders);
+            let error = match result {
+                Ok(Ok(values)) => {
+                    self.deliver(&values);
+                    return Ok(Ok(values));
                 }
-                return Ok(Err(error));
-            }
-            Err(error) => error,
-        };
-        Box::pin(self.cancel()).await;
-        Err(error)
+                Ok(Err(error)) => {
+                    for leader in self.leaders() {
+                        leader.fail(share(&error), self.scope.load.clone());
+                    }
+                    return Ok(Err(error));
+                }
+                Err(error) => error,
+            };
+            Box::pin(self.cancel()).await;
+            Err(error)
+        }
     }
 
     fn deliver(self, values: &Values<T>) {

@@ -5,16 +5,16 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::core::{Core, Options};
+use super::core::{LockSource, Options};
 use super::job::PerKey;
 use super::read_lock::{Protection, ReadLock};
 use crate::engine::cache_timing::{LOAD_CHECK_INTERVAL, SLOW_LOAD};
 use crate::engine::{Call, Frames, GuardView, Load, Role, answer_writers};
 use crate::error::{LockError, TimeoutCause};
-use crate::runtime::with_timers;
+use crate::runtime::{join_all, with_timers};
 
 /// The fields are dropped in this order, so that no callee mistakes the end of a guard for a loss.
 pub struct LoadScope {
@@ -60,16 +60,16 @@ impl LoadScope {
     }
 
     /// Runs `load` to its end, unless it needs a read lock that is lost.
-    pub async fn run<T, V, E>(
+    pub async fn run<V, E>(
         &mut self,
-        core: &Core<T>,
+        source: LockSource<'_>,
         load: impl Future<Output = Result<V, E>>,
     ) -> Result<Result<V, E>, LockError> {
         let mut load = pin!(load);
         loop {
-            let output = self.run_while_held(core, load.as_mut()).await;
+            let output = self.run_while_held(source, load.as_mut()).await;
             if !matches!(output, Some(Err(_))) && self.lost_read().is_some() {
-                with_timers(Box::pin(self.restore(core)).as_mut()).await?;
+                with_timers(pin!(self.restore(source))).await?;
             }
             if let Some(output) = output {
                 return Ok(output);
@@ -78,12 +78,12 @@ impl LoadScope {
     }
 
     /// Returns `None` as soon as a read lock is no longer held.
-    async fn run_while_held<T, F: Future>(
+    async fn run_while_held<F: Future>(
         &self,
-        core: &Core<T>,
+        source: LockSource<'_>,
         mut load: Pin<&mut F>,
     ) -> Option<F::Output> {
-        let mut watch = pin!(async { with_timers(Box::pin(self.watch(core)).as_mut()).await });
+        let mut watch = pin!(async { with_timers(pin!(self.watch(source))).await });
         poll_fn(|cx| {
             // A load must not take another step once a writer may have started.
             if self.lost_read().is_some() {
@@ -101,63 +101,68 @@ impl LoadScope {
     ///
     /// This is part of the load's own future, so a load that is not polled or blocks its thread falls
     /// silent.
-    async fn watch<T>(&self, core: &Core<T>) {
-        let answers = async {
-            let tickets = Vec::from_iter(self.reads().map(GuardView::ticket));
-            let holds = tickets.iter().filter(|ticket| ticket.is_for_cache());
-            let answers = join_all(holds.map(|hold| answer_writers(core.locks.session(), hold)));
-            let end = self.started_at + SLOW_LOAD;
-            if Instant::now() < end {
-                let _ = timeout_at(end, answers).await;
-            }
-        };
-        let lost = async {
-            let Some(first) = self.reads().next().filter(|_| self.needs_locks()) else {
-                return pending().await;
+    fn watch<'a>(&'a self, source: LockSource<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let answers = async {
+                let tickets = Vec::from_iter(self.reads().map(GuardView::ticket));
+                let holds = tickets.iter().filter(|ticket| ticket.is_for_cache());
+                let answers =
+                    join_all(holds.map(|hold| answer_writers(source.locks.session(), hold)));
+                let end = self.started_at + SLOW_LOAD;
+                if Instant::now() < end {
+                    let _ = timeout_at(end, answers).await;
+                }
             };
-            // Each check wakes the task, which then looks at the other locks too. A guard that is
-            // evicted while others keep the ticket would not wake it.
-            while timeout(LOAD_CHECK_INTERVAL, first.lost()).await.is_err() {}
-        };
-        tokio::select! {
-            biased;
-            () = lost => {}
-            _ = join(answers, pending::<()>()) => {}
-        }
+            let lost = async {
+                let Some(first) = self.reads().next().filter(|_| self.needs_locks()) else {
+                    return pending().await;
+                };
+                // Each check wakes the task, which then looks at the other locks too. A guard that is
+                // evicted while others keep the ticket would not wake it.
+                while timeout(LOAD_CHECK_INTERVAL, first.lost()).await.is_err() {}
+            };
+            tokio::select! {
+                biased;
+                () = lost => {}
+                _ = join(answers, pending::<()>()) => {}
+            }
+        })
     }
 
     /// Replaces the holds whose volume lease has ended, as after a stall. Fails if a write may have
     /// come in between, or a read lock has ended for another reason.
-    async fn restore<T>(&mut self, core: &Core<T>) -> Result<(), LockError> {
-        // Like any holder, a load outlasts an outage of up to a lease.
-        let deadline = Instant::now() + self.options.chosen_lease(core.locks.session());
-        while let Some(lost) = self.lost_read() {
-            if lost.is_evicted() {
-                let (lock, cause) = match self.load.awaited_lock() {
-                    Some(lock) => (lock, TimeoutCause::Wait),
-                    None => (lost.name().to_owned(), TimeoutCause::OwnLoad),
-                };
-                return Err(LockError::TimedOut { lock, cause });
+    fn restore<'a>(&'a mut self, source: LockSource<'a>) -> BoxFuture<'a, Result<(), LockError>> {
+        Box::pin(async move {
+            // Like any holder, a load outlasts an outage of up to a lease.
+            let deadline = Instant::now() + self.options.chosen_lease(source.locks.session());
+            while let Some(lost) = self.lost_read() {
+                if lost.is_evicted() {
+                    let (lock, cause) = match self.load.awaited_lock() {
+                        Some(lock) => (lock, TimeoutCause::Wait),
+                        None => (lost.name().to_owned(), TimeoutCause::OwnLoad),
+                    };
+                    return Err(LockError::TimedOut { lock, cause });
+                }
+                let options = &self.options;
+                let lapsed = self.protections.iter_mut().flatten().filter(|it| !it.guard.is_held());
+                let restorations = lapsed.map(|protection| async move {
+                    let entry = &protection.guard.entries[0].clone();
+                    let read_lock = ReadLock {
+                        source,
+                        options,
+                        entry,
+                    };
+                    *protection = read_lock.restore(protection, deadline).await?;
+                    Some(())
+                });
+                if join_all(Vec::from_iter(restorations)).await.contains(&None) {
+                    return Err(LockError::Lost);
+                }
             }
-            let options = &self.options;
-            let lapsed = self.protections.iter_mut().flatten().filter(|it| !it.guard.is_held());
-            let restorations = lapsed.map(|protection| async move {
-                let entry = &protection.guard.entries[0].clone();
-                let read_lock = ReadLock {
-                    core,
-                    options,
-                    entry,
-                };
-                *protection = read_lock.restore(protection, deadline).await?;
-                Some(())
-            });
-            if join_all(Vec::from_iter(restorations)).await.contains(&None) {
-                return Err(LockError::Lost);
-            }
-        }
-        tracing::trace!("a load continues under new read locks");
-        self.call = call(&self.caller, &self.load, &self.protections);
-        Ok(())
+            tracing::trace!("a load continues under new read locks");
+            self.call = call(&self.caller, &self.load, &self.protections);
+            Ok(())
+        })
     }
 
     /// Returns a read lock that the load needs, and no longer has.

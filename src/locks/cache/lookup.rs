@@ -83,7 +83,7 @@ impl<T> Core<T> {
     /// Runs a load in a task if it can, and shares its error.
     pub async fn run_shared<E>(
         &self,
-        job: Box<LoadJob<T>>,
+        job: LoadJob<T>,
         load: impl Future<Output = Result<Values<T>, E>> + Send + 'static,
     ) -> Result<Values<T>, LoadError<E>>
     where

@@ -22,6 +22,10 @@ use crate::runtime::with_timers;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::telemetry;
 
+/// Accepts the error of another caller's load. A closure would give each call site of a lookup its
+/// own copy of this module's code.
+type OwnError<E> = fn(SharedError) -> Option<E>;
+
 /// One key that a call has missed.
 pub struct Miss<'a, T> {
     pub core: &'a Arc<Core<T>>,
@@ -82,18 +86,17 @@ impl<'a, T> Miss<'a, T> {
     /// Like [`resolve`](Self::resolve), for the only key of a call.
     pub async fn resolve_alone<E>(
         &mut self,
-        own_error: impl Fn(SharedError) -> Option<E>,
+        own_error: OwnError<E>,
     ) -> Result<Next<T, E>, LockError> {
         let mut patience = Patience::new(self.options, self.entry.session());
         self.resolve(&mut patience, own_error).await
     }
 
-    /// Waits for another caller's result, or until this caller can load. `own_error` accepts the
-    /// error of another caller's load.
+    /// Waits for another caller's result, or until this caller can load.
     pub async fn resolve<E>(
         &mut self,
         patience: &mut Patience,
-        own_error: impl Fn(SharedError) -> Option<E>,
+        own_error: OwnError<E>,
     ) -> Result<Next<T, E>, LockError> {
         self.validate()?;
         let next = self.wait(patience, own_error).await;
@@ -103,7 +106,7 @@ impl<'a, T> Miss<'a, T> {
     async fn wait<E>(
         &mut self,
         patience: &mut Patience,
-        own_error: impl Fn(SharedError) -> Option<E>,
+        own_error: OwnError<E>,
     ) -> Result<Next<T, E>, LockError> {
         // A caller that holds the lock may be halfway through a write, and must not wait for
         // another caller's load, which in turn waits for the lock.
@@ -120,7 +123,7 @@ impl<'a, T> Miss<'a, T> {
             let turn = match joined.unwrap_or_else(|| self.join(patience)) {
                 Participant::Leader(leader) => self.lead(leader, patience).await?,
                 Participant::Follower(flight) => {
-                    Box::pin(self.follow(&flight, patience, &own_error)).await?
+                    Box::pin(self.follow(&flight, patience, own_error)).await?
                 }
             };
             match turn {
@@ -138,9 +141,9 @@ impl<'a, T> Miss<'a, T> {
         self.core.flights.join(&self.entry.name, patience.read_through_at(), acceptable)
     }
 
-    pub fn read_lock(&self) -> ReadLock<'_, T> {
+    pub fn read_lock(&self) -> ReadLock<'_> {
         ReadLock {
-            core: self.core,
+            source: self.core.lock_source(),
             options: self.options,
             entry: &self.entry,
         }
@@ -172,7 +175,7 @@ impl<'a, T> Miss<'a, T> {
         &self,
         flight: &Arc<Flight<T>>,
         patience: &mut Patience,
-        own_error: impl Fn(SharedError) -> Option<E>,
+        own_error: OwnError<E>,
     ) -> Result<Turn<T, E>, LockError> {
         let follower = Follower {
             miss: self,
@@ -214,11 +217,7 @@ impl<'a, T> Miss<'a, T> {
     }
 
     /// Returns the result of another caller's load, if it applies to this caller too.
-    pub fn accept<E>(
-        &self,
-        outcome: &Outcome<T>,
-        own_error: impl Fn(SharedError) -> Option<E>,
-    ) -> Option<Next<T, E>> {
+    pub fn accept<E>(&self, outcome: &Outcome<T>, own_error: OwnError<E>) -> Option<Next<T, E>> {
         match outcome {
             Outcome::Loaded(loaded) => {
                 let is_usable = (loaded.was_locked || self.options.read_through_after.is_some())

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use smallvec::smallvec;
 use tokio::time::{Instant, sleep};
 
-use super::core::{Core, Locks, Options};
+use super::core::{LockSource, Locks, Options};
 use crate::engine::{
     Acquire, CacheLease, Claim, Covered, CoveredRead, Frames, Generation, GuardPart, GuardView,
     LockEntry, LockOptions, OwnedTicket, Priority, RETRY_DELAY, is_unbroken,
@@ -25,8 +26,8 @@ pub struct Protection {
 }
 
 /// The read lock of one key, with the options of one handle.
-pub struct ReadLock<'a, T> {
-    pub core: &'a Core<T>,
+pub struct ReadLock<'a> {
+    pub source: LockSource<'a>,
     pub options: &'a Options,
     pub entry: &'a Arc<LockEntry>,
 }
@@ -42,56 +43,61 @@ impl Protection {
     }
 }
 
-impl<T> ReadLock<'_, T> {
+impl ReadLock<'_> {
     /// Waits for as long as a writer has the lock.
-    pub async fn lock(&self) -> Result<Protection, LockError> {
-        if self.is_plain() {
-            return Ok(self.protect(self.plain().lock().await?, None));
-        }
-        let mut queued: Option<Guard> = None;
-        loop {
-            let attempt = || async {
-                let generation = self.generation().await;
-                let covered = match &queued {
-                    Some(queued) => self.try_covered_beside(queued).await,
-                    None => self.try_covered(priority()).await?,
+    pub fn lock(&self) -> BoxFuture<'_, Result<Protection, LockError>> {
+        Box::pin(async move {
+            if self.is_plain() {
+                return Ok(self.protect(self.plain().lock().await?, None));
+            }
+            let mut queued: Option<Guard> = None;
+            loop {
+                let attempt = || async {
+                    let generation = self.generation().await;
+                    let covered = match &queued {
+                        Some(queued) => self.try_covered_beside(queued).await,
+                        None => self.try_covered(priority()).await?,
+                    };
+                    Ok((generation, covered))
                 };
-                Ok((generation, covered))
-            };
-            // An outage is waited out here, because all lookups would otherwise queue at once after it.
-            let (generation, covered) = self.entry.session().with_retry_in_window(attempt).await?;
-            if let Covered::Granted(hold) = covered {
-                // An owner's new hold would otherwise join this one, and be released.
-                drop(queued);
-                return Ok(self.protect(self.guard(hold), generation));
+                // An outage is waited out here, because all lookups would otherwise queue at once after it.
+                let (generation, covered) =
+                    self.entry.session().with_retry_in_window(attempt).await?;
+                if let Covered::Granted(hold) = covered {
+                    // An owner's new hold would otherwise join this one, and be released.
+                    drop(queued);
+                    return Ok(self.protect(self.guard(hold), generation));
+                }
+                if let Some(guard) = queued.take().filter(Guard::is_held) {
+                    guard.parts[0].confirm();
+                    return Ok(self.protect(guard, generation));
+                }
+                // Only a ticket with a short lease may queue, and it reports any refusal.
+                let guard = self.adopt(self.uncovered().lock().await?);
+                if guard.parts[0].is_reentry {
+                    return Ok(self.protect(guard, None));
+                }
+                // Otherwise the hold would be renewed forever if this future is no longer polled.
+                guard.parts[0].make_provisional(guard.parts[0].view().lease());
+                queued = Some(guard);
             }
-            if let Some(guard) = queued.take().filter(Guard::is_held) {
-                guard.parts[0].confirm();
-                return Ok(self.protect(guard, generation));
-            }
-            // Only a ticket with a short lease may queue, and it reports any refusal.
-            let guard = self.adopt(self.uncovered().lock().await?);
-            if guard.parts[0].is_reentry {
-                return Ok(self.protect(guard, None));
-            }
-            // Otherwise the hold would be renewed forever if this future is no longer polled.
-            guard.parts[0].make_provisional(guard.parts[0].view().lease());
-            queued = Some(guard);
-        }
+        })
     }
 
     /// Like [`lock`](Self::lock), but returns `None` instead of waiting or failing.
-    pub async fn try_lock(&self) -> Option<Protection> {
-        if self.is_plain() {
-            return Some(self.protect(self.plain().try_lock().await.ok()??, None));
-        }
-        let generation = self.generation().await;
-        let guard = match self.try_covered(priority()).await.ok()? {
-            Covered::Granted(hold) => self.guard(hold),
-            Covered::Busy => return None,
-            Covered::Unavailable => self.adopt(self.uncovered().try_lock().await.ok()??),
-        };
-        Some(self.protect(guard, generation))
+    pub fn try_lock(&self) -> BoxFuture<'_, Option<Protection>> {
+        Box::pin(async move {
+            if self.is_plain() {
+                return Some(self.protect(self.plain().try_lock().await.ok()??, None));
+            }
+            let generation = self.generation().await;
+            let guard = match self.try_covered(priority()).await.ok()? {
+                Covered::Granted(hold) => self.guard(hold),
+                Covered::Busy => return None,
+                Covered::Unavailable => self.adopt(self.uncovered().try_lock().await.ok()??),
+            };
+            Some(self.protect(guard, generation))
+        })
     }
 
     /// Acquires the lock without queueing, beside the load that holds `read`.
@@ -147,7 +153,7 @@ impl<T> ReadLock<'_, T> {
     }
 
     async fn generation(&self) -> Option<Generation> {
-        match &self.core.locks {
+        match self.source.locks {
             _ if Owner::current().is_some() => None,
             Locks::Single(_) => Some(Generation::Endless),
             Locks::Keyed { generations, .. } => {
@@ -162,18 +168,18 @@ impl<T> ReadLock<'_, T> {
         let (session, owner) = (self.entry.session(), Owner::current());
         let read = CoveredRead {
             lock: &self.entry.name,
-            cache: self.core.locks.name(),
+            cache: self.source.locks.name(),
             owner: owner.as_ref(),
             priority,
             volume_lease: self.cache_lease(),
-            lease: match self.core.locks {
+            lease: match self.source.locks {
                 // One value is cheap to renew, and may share its lock with writers that revoke nothing.
                 Locks::Single(_) => self.options.chosen_lease(session),
                 Locks::Keyed { .. } => COVERED_LEASE,
             },
         };
-        let role = |volume| self.core.ended.entry_role(volume);
-        self.core.volumes.try_read(session, read, role).await
+        let role = |volume| self.source.ended.entry_role(volume);
+        self.source.volumes.try_read(session, read, role).await
     }
 
     /// Like [`try_covered`](Self::try_covered), but ends as soon as a writer waits for `queued`. Only
@@ -209,7 +215,7 @@ impl<T> ReadLock<'_, T> {
     fn adopt(&self, guard: Guard) -> Guard {
         let part = &guard.parts[0];
         if !part.is_reentry {
-            part.view().ticket().set_role(self.core.ended.entry_role(None));
+            part.view().ticket().set_role(self.source.ended.entry_role(None));
         }
         guard
     }

@@ -18,11 +18,12 @@ use std::ptr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::core::{Core, Options};
+use super::core::{Core, LockSource, Options};
 use super::job::{PerKey, Values};
 use super::load::LoadScope;
 use super::many::MAX_CONCURRENT_ATTEMPTS;
@@ -74,6 +75,9 @@ struct Target<T> {
     old: Weak<Entry<T>>,
 }
 
+/// Erased, so that all call sites of a cache share the code of a refresh.
+type BoxedLoad<T> = BoxFuture<'static, Result<Values<T>, Failure>>;
+
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     /// The error's type need not be printable.
@@ -109,14 +113,7 @@ impl<T: Send + Sync + 'static> Core<T> {
         // The refresh outlives its caller, so it must not capture the caller's locks.
         let start = || Frames::default().sync_scope(|| load(&keys));
         let load = catch_unwind(AssertUnwindSafe(start)).map_err(|_| Failure::Panic);
-        self.locks.session().tasks.runtime().spawn(async move {
-            let lifecycle = refresh.core.locks.session().shutdown.lifecycle().clone();
-            tokio::select! {
-                biased;
-                () = lifecycle.closed() => {}
-                () = refresh.run(load) => {}
-            }
-        });
+        refresh.spawn(load.map(|load| load.map_err(|_| Failure::Load).boxed()));
     }
 }
 
@@ -160,7 +157,19 @@ impl<T: Send + Sync + 'static> Refresh<T> {
         })
     }
 
-    async fn run<E>(&self, load: Result<impl Future<Output = Result<Values<T>, E>>, Failure>) {
+    fn spawn(self, load: Result<BoxedLoad<T>, Failure>) {
+        let session = self.core.locks.session().clone();
+        let lifecycle = session.shutdown.lifecycle().clone();
+        session.tasks.runtime().spawn(async move {
+            tokio::select! {
+                biased;
+                () = lifecycle.closed() => {}
+                () = self.run(load) => {}
+            }
+        });
+    }
+
+    async fn run(&self, load: Result<BoxedLoad<T>, Failure>) {
         // The time after which a lookup, too, takes a load for hung.
         let limit = self.options.timeout(self.core.locks.session()) / 2;
         let reload = AssertUnwindSafe(async { self.reload(load?).await }).catch_unwind();
@@ -181,13 +190,9 @@ impl<T: Send + Sync + 'static> Refresh<T> {
         }
     }
 
-    async fn reload<E>(
-        &self,
-        load: impl Future<Output = Result<Values<T>, E>>,
-    ) -> Result<Refreshed, Failure> {
-        let attempts: Vec<_> = self.targets.iter().map(|it| self.try_lock(it).boxed()).collect();
-        let protections: PerKey<_> =
-            stream::iter(attempts).buffered(MAX_CONCURRENT_ATTEMPTS).collect().await;
+    async fn reload(&self, load: BoxedLoad<T>) -> Result<Refreshed, Failure> {
+        let keys = Vec::from_iter(self.targets.iter().map(|it| self.key(it)));
+        let protections = try_lock_all(self.core.lock_source(), &self.options, keys).await;
         let unwritten: Vec<_> = self.targets.iter().map(|it| self.is_still_valid(it)).collect();
         if protections.iter().any(Option::is_none) || !unwritten.contains(&true) {
             return Ok(Refreshed::Skipped);
@@ -198,7 +203,7 @@ impl<T: Send + Sync + 'static> Refresh<T> {
         let blocks_a_writer = blocks_a_writer(holds.collect());
         let values = tokio::select! {
             biased;
-            values = scope.run(&self.core, load) => values?.map_err(|_| Failure::Load)?,
+            values = scope.run(self.core.lock_source(), load) => values??,
             () = blocks_a_writer => return Err(Failure::InTheWay),
         };
         let results = values.into_iter().zip(scope.into_protections()).zip(unwritten);
@@ -210,17 +215,6 @@ impl<T: Send + Sync + 'static> Refresh<T> {
             }
         }
         Ok(Refreshed::Loaded)
-    }
-
-    async fn try_lock(&self, target: &Target<T>) -> Option<Protection> {
-        let read_lock = ReadLock {
-            core: &self.core,
-            options: &self.options,
-            entry: &self.core.locks.entry(self.key(target)),
-        };
-        // No miss may have checked this handle's lease.
-        read_lock.plain().validate().ok()?;
-        read_lock.try_lock().await
     }
 
     fn is_still_valid(&self, target: &Target<T>) -> bool {
@@ -273,11 +267,33 @@ impl<T> Target<T> {
     }
 }
 
+fn try_lock_all<'a>(
+    source: LockSource<'a>,
+    options: &'a Options,
+    keys: Vec<&'a str>,
+) -> BoxFuture<'a, PerKey<Option<Protection>>> {
+    let attempts: Vec<_> = keys.iter().map(|key| try_lock(source, options, key).boxed()).collect();
+    stream::iter(attempts).buffered(MAX_CONCURRENT_ATTEMPTS).collect().boxed()
+}
+
+async fn try_lock(source: LockSource<'_>, options: &Options, key: &str) -> Option<Protection> {
+    let read_lock = ReadLock {
+        source,
+        options,
+        entry: &source.locks.entry(key),
+    };
+    // No miss may have checked this handle's lease.
+    read_lock.plain().validate().ok()?;
+    read_lock.try_lock().await
+}
+
 /// Completes once a refresh with these holds is slow, and a writer waits for it. That writer would
 /// otherwise step aside, and a lookup could start a second hung load in its way.
-async fn blocks_a_writer(holds: Vec<Arc<Ticket>>) {
-    pause(SLOW_LOAD).await;
-    FuturesUnordered::from_iter(holds.iter().map(|hold| hold.wanted())).next().await;
+fn blocks_a_writer(holds: Vec<Arc<Ticket>>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        pause(SLOW_LOAD).await;
+        FuturesUnordered::from_iter(holds.iter().map(|hold| hold.wanted())).next().await;
+    })
 }
 
 /// `close` never waits for a refresh, even if it waits for the caller.

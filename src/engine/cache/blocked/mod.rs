@@ -14,7 +14,6 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -25,6 +24,7 @@ use crate::engine::session::release::release;
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::waiting::Aside;
 use crate::protocol::{Backend, Feature, Kind, Operation, Reply, Request, TicketId, TicketTags};
+use crate::runtime::join_all;
 use crate::sync::MutexExt;
 use crate::telemetry;
 

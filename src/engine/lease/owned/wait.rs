@@ -4,6 +4,7 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use tokio::sync::futures::Notified;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -92,10 +93,10 @@ impl OwnedTicket {
                 Step::Wait { position } => {
                     let names = &session.waiting.awaited_names;
                     counted.get_or_insert_with(|| wait.waiters.count_queued(names));
-                    Box::pin(self.wait_in_queue(wait, position, woken.as_mut())).await
+                    self.wait_in_queue(wait, position, woken.as_mut()).boxed().await
                 }
                 Step::Aside => {
-                    Box::pin(self.wait_aside(wait.deadline)).await;
+                    self.wait_aside(wait.deadline).boxed().await;
                     requests.sent_at = Instant::now();
                     Step::Request
                 }

@@ -14,6 +14,7 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 
@@ -210,14 +211,16 @@ impl Holder {
     }
 
     /// Acquires a second hold, even if the holder replaces its own in the meantime.
-    pub async fn duplicate(&self, kind: Kind) -> Result<OwnedTicket, LockError> {
-        loop {
-            let ticket = self.pin_ticket();
-            match OwnedTicket::duplicate(&self.session, &ticket, kind).await {
-                Err(LockError::Lost) if ticket.sequence != self.ticket().sequence => {}
-                result => return result,
+    pub fn duplicate(&self, kind: Kind) -> BoxFuture<'_, Result<OwnedTicket, LockError>> {
+        Box::pin(async move {
+            loop {
+                let ticket = self.pin_ticket();
+                match OwnedTicket::duplicate(&self.session, &ticket, kind).await {
+                    Err(LockError::Lost) if ticket.sequence != self.ticket().sequence => {}
+                    result => return result,
+                }
             }
-        }
+        })
     }
 
     pub fn kept_copy(&self) -> Option<Arc<KeptCopy>> {
@@ -262,6 +265,15 @@ impl Holder {
         else {
             return (output, None);
         };
+        (output, self.carry_out(state, effects, must_convert))
+    }
+
+    fn carry_out(
+        self: &Arc<Self>,
+        mut state: MutexGuard<State>,
+        effects: Effects,
+        must_convert: bool,
+    ) -> Option<Remains> {
         let remains = state.take_remains();
         let token = state.token;
         if remains.is_some() {
@@ -278,6 +290,7 @@ impl Holder {
             self.settled.notify_waiters();
         }
         if must_convert {
+            // After a failure the write hold stays, which also protects the readers.
             self.spawn_conversion();
         }
         for recall in effects.recalls.into_iter().filter(|_| remains.is_none()) {
@@ -286,7 +299,7 @@ impl Holder {
         for waker in effects.wakers {
             waker.wake();
         }
-        (output, remains)
+        remains
     }
 
     /// Makes the watchdog advance the record at `at`, unless it will do so earlier.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::Holder;
 use crate::engine::local::claim::Claim;
 use crate::engine::reentry::record::{GuardId, Record};
+use crate::engine::session::tasks::TaskOutput;
 use crate::error::LockError;
 use crate::protocol::{Feature, Kind};
 
@@ -19,12 +20,11 @@ impl Holder {
     /// Completes when the backend holds the lock no more strongly than the guards need. The work
     /// continues if the future is dropped.
     pub async fn converted(self: &Arc<Self>) -> Result<(), LockError> {
-        self.session.tasks.spawn_with_output(self.clone().convert()).await?
+        self.spawn_conversion().await?
     }
 
-    pub(super) fn spawn_conversion(self: &Arc<Self>) {
-        // After a failure the write hold stays, which also protects the readers.
-        self.session.tasks.spawn(self.clone().convert());
+    pub(super) fn spawn_conversion(self: &Arc<Self>) -> TaskOutput<Result<(), LockError>> {
+        self.session.tasks.spawn_with_output(self.clone().convert())
     }
 
     async fn convert(self: Arc<Self>) -> Result<(), LockError> {

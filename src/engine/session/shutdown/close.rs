@@ -32,14 +32,17 @@ pub async fn close(session: &Arc<Session>) {
     if session.link.locate_caller() == Location::ForkedChild {
         return;
     }
-    let lifecycle = &session.shutdown.lifecycle;
-    if lifecycle.advance_to(Stage::Draining) {
-        session.tasks.start(drain_and_release(session.clone()));
-    }
+    start_closing(session);
     // The task has the same bound, but stands still if nothing drives the client's runtime.
     let limit = session.config.unavailable_after.saturating_mul(2);
-    let closed = async { timeout(limit, lifecycle.closed()).await };
+    let closed = async { timeout(limit, session.shutdown.lifecycle.closed()).await };
     let _ = with_timers(pin!(closed)).await;
+}
+
+fn start_closing(session: &Arc<Session>) {
+    if session.shutdown.lifecycle.advance_to(Stage::Draining) {
+        session.tasks.start(drain_and_release(session.clone()));
+    }
 }
 
 async fn drain_and_release(session: Arc<Session>) {
