@@ -7,7 +7,7 @@ use super::guard::Guard;
 use super::held::Held;
 use super::lock::Lock;
 use super::scoped::Scope;
-use crate::engine::Frames;
+use crate::engine::CallStack;
 use crate::error::{LockError, LossReason, WithError};
 use crate::runtime::block_on;
 
@@ -61,7 +61,7 @@ impl Lock {
         let guard = block_on(self.lock()).map_err(|error| self.explain(error))?;
         let (name, session) = (guard.shared_name(), guard.session());
         let _standby = session.standby.start(session);
-        let finish = Scope::new(guard, Frames::current()).run_blocking(work);
+        let finish = Scope::new(guard, CallStack::current()).run_blocking(work);
         flatten(block_on(finish), &name)
     }
 }
@@ -117,8 +117,8 @@ impl Guard {
         let runtime = self.session().tasks.runtime().clone();
         let standby = self.session().standby.start(self.session());
         // The closure owns the guards, so no cancellation can release a lock early.
-        let callers = Frames::current().pin();
-        let scope = Scope::new(self, callers.frames());
+        let callers = CallStack::current().pin();
+        let scope = Scope::new(self, callers.stack());
         let blocking = runtime.spawn_blocking(move || {
             let finish = scope.run_blocking(work);
             drop((callers, standby));

@@ -6,7 +6,7 @@ use super::guard::Guard;
 use super::held::Held;
 use super::lock::Lock;
 use super::scoped::Scope;
-use crate::engine::Frames;
+use crate::engine::CallStack;
 use crate::error::{LockError, WithError};
 use crate::protocol::{TicketId, TicketInfo};
 use crate::telemetry::SkipLog;
@@ -103,7 +103,7 @@ impl Lock {
         let mut lock = self.clone();
         async move {
             let mut scope = match lock.acquire().await {
-                Ok(guard) => Scope::new(guard, Frames::current()),
+                Ok(guard) => Scope::new(guard, CallStack::current()),
                 Err(error) => return Err(lock.explain(error).into()),
             };
             let name = scope.guard().shared_name();
@@ -160,7 +160,7 @@ impl Lock {
         let mut lock = self.clone();
         async move {
             let mut scope = match lock.acquire_within(Duration::ZERO).await {
-                Ok(Some(guard)) => Scope::new(guard, Frames::current()),
+                Ok(Some(guard)) => Scope::new(guard, CallStack::current()),
                 Ok(None) => {
                     lock.warn_if_held_by_cache();
                     return Ok(None);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use futures_util::future::Either;
 
-use crate::engine::Frames;
+use crate::engine::CallStack;
 use crate::owner::Owner;
 
 /// The enclosing [`call`](crate::Lock::call) and [`with`](crate::Lock::with) calls, and the current
@@ -30,7 +30,7 @@ use crate::owner::Owner;
 /// ```
 #[derive(Clone)]
 pub struct CallPath {
-    frames: Frames,
+    stack: CallStack,
     owner: Option<Owner>,
     /// Without an owner of its own, `scope` leaves the enclosing one in place.
     inherits_owner: bool,
@@ -40,7 +40,7 @@ impl CallPath {
     /// Returns the call path of the running code.
     pub fn current() -> Self {
         Self {
-            frames: Frames::current(),
+            stack: CallStack::current(),
             owner: Owner::current(),
             inherits_owner: true,
         }
@@ -67,7 +67,7 @@ impl CallPath {
     /// ```
     pub fn empty() -> Self {
         Self {
-            frames: Frames::default(),
+            stack: CallStack::default(),
             owner: None,
             inherits_owner: false,
         }
@@ -78,7 +78,7 @@ impl CallPath {
     /// The path replaces the calls that enclose the returned future. If it was taken outside the
     /// scope of any owner, an owner that encloses the future still applies.
     pub fn scope<F: IntoFuture>(self, work: F) -> impl Future<Output = F::Output> {
-        let work = self.frames.scope(work.into_future());
+        let work = self.stack.scope(work.into_future());
         match self.owner {
             None if self.inherits_owner => Either::Right(work),
             owner => Either::Left(Owner::scope_as(owner, work)),
@@ -103,7 +103,7 @@ impl CallPath {
     /// ```
     #[doc(alias = "blocking_scope")]
     pub fn sync_scope<T>(self, work: impl FnOnce() -> T) -> T {
-        Owner::sync_scope_as(self.owner, || self.frames.sync_scope(work))
+        Owner::sync_scope_as(self.owner, || self.stack.sync_scope(work))
     }
 }
 

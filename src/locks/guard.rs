@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::status::{self, MultiStatus, Status};
 use crate::engine::{
-    CachedRead, Call, Claim, Frames, GuardPart, LockEntry, Probe, Release, Runner, Session,
+    CachedRead, Call, CallStack, Claim, GuardPart, LockEntry, Probe, Release, Runner, Session,
 };
 use crate::error::{LockError, LossReason, Lost};
 use crate::owner::Owner;
@@ -369,7 +369,7 @@ impl Guard {
         let parts = self.parts.iter().filter(is_reentrant);
         let mut views = parts.map(|part| part.view().clone()).peekable();
         views.peek()?;
-        Some(Frames::current().call(views))
+        Some(CallStack::current().call(views))
     }
 
     /// Polls `work` within `call` for as long as the lock is held.

@@ -18,7 +18,8 @@ use super::guard::{Guard, PerName};
 use super::multi::Members;
 use super::validate;
 use crate::engine::{
-    self, Acquire, Awaited, Complete, Frames, GuardPart, LockEntry, LockOptions, Session, Suspect,
+    self, Acquire, Awaited, CallStack, Complete, GuardPart, LockEntry, LockOptions, Session,
+    Suspect,
 };
 use crate::error::{LockError, LossReason};
 use crate::owner::Owner;
@@ -451,7 +452,7 @@ impl Lock {
             let has_way_out =
                 matches!(self.selection, Selection::Any) && suspects.len() < self.entries.len();
             if suspects.is_empty() || has_way_out {
-                let _recorded = Frames::record_wait(|| Awaited::Lock(self.display_name()));
+                let _recorded = CallStack::record_wait(|| Awaited::Lock(self.display_name()));
                 return wait.await;
             }
             tokio::select! {
@@ -465,7 +466,7 @@ impl Lock {
 
     fn watch_suspects(&self, suspects: Vec<Suspect>) -> BoxFuture<'_, Infallible> {
         Box::pin(async move {
-            let _recorded = Frames::record_wait(|| Awaited::Lock(self.display_name()));
+            let _recorded = CallStack::record_wait(|| Awaited::Lock(self.display_name()));
             join_all(suspects.iter().map(Suspect::watch)).await;
             std::future::pending().await
         })
@@ -494,7 +495,7 @@ impl Lock {
 
     /// Fails once `close` has been called, except within the work that it waits for.
     pub(super) fn ensure_admitted(&self) -> Result<(), LockError> {
-        self.session().shutdown.lifecycle().admit(Frames::origin)
+        self.session().shutdown.lifecycle().admit(CallStack::origin)
     }
 
     /// Returns the session of a lock that has at least one name.

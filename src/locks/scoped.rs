@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::guard::Guard;
 use super::held::{FinishOnDrop, Held};
 use super::lock::Lock;
-use crate::engine::{Call, Frames, Release, Runner};
+use crate::engine::{Call, CallStack, Release, Runner};
 use crate::error::{LockError, Lost, WithError};
 use crate::runtime::with_timers;
 
@@ -66,7 +66,7 @@ impl Lock {
     {
         let mut lock = self.clone();
         async move {
-            let mut scope = Scope::new(lock.acquire().await?, Frames::current());
+            let mut scope = Scope::new(lock.acquire().await?, CallStack::current());
             let run = scope.run(work);
             run.await
         }
@@ -93,7 +93,7 @@ impl Lock {
         let mut lock = self.clone();
         async move {
             let mut scope = match lock.acquire_within(limit).await? {
-                Some(guard) => Scope::new(guard, Frames::current()),
+                Some(guard) => Scope::new(guard, CallStack::current()),
                 None => return Ok(None),
             };
             let run = scope.run(work);
@@ -118,14 +118,14 @@ impl Guard {
             let output = None;
             return Err(WithError::Lost { reason, output });
         }
-        let mut scope = Scope::new(self, Frames::current());
+        let mut scope = Scope::new(self, CallStack::current());
         let run = scope.run(work);
         run.await
     }
 }
 
 impl Scope {
-    pub fn new(mut guard: Guard, callers: Frames) -> Self {
+    pub fn new(mut guard: Guard, callers: CallStack) -> Self {
         guard.make_reentrant();
         Self {
             call: callers.call(guard.parts.iter().map(|part| part.view().clone())),

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::strategy::Acquire;
 use super::table::{LastAcquire, LockEntry};
-use crate::engine::reentry::call_path::Frames;
+use crate::engine::reentry::call_stack::CallStack;
 use crate::engine::reentry::holder::Holder;
 use crate::engine::reentry::record::{GuardId, Mode};
 use crate::engine::reentry::runner::Runner;
@@ -69,7 +69,7 @@ impl Acquire<'_> {
     }
 
     fn enclosing_permit(&self, entry: &LockEntry) -> Option<SuspectGuard> {
-        Frames::find(&entry.name, |view, is_held| {
+        CallStack::find(&entry.name, |view, is_held| {
             let (holder, guard) = view.holder().filter(|_| is_held)?;
             self.is_same_lock(entry, view).then(|| SuspectGuard::Permit {
                 holder: holder.clone(),
@@ -99,7 +99,7 @@ impl Acquire<'_> {
 }
 
 fn other_client(entry: &LockEntry) -> Option<SuspectGuard> {
-    Frames::find(&entry.name, |view, is_held| {
+    CallStack::find(&entry.name, |view, is_held| {
         let (holder, guard) = view.holder().filter(|_| is_held)?;
         (!Arc::ptr_eq(&holder.session, entry.session())).then(|| SuspectGuard::OtherClient {
             holder: holder.clone(),

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 pub use strategy::{Acquire, LockOptions};
 
 use super::local::claim::Claim;
-use super::reentry::call_path::Frames;
+use super::reentry::call_stack::CallStack;
 use super::reentry::holder::{Entered, Holder, Rejection};
 use super::reentry::owners::OwnerSlot;
 use super::reentry::part::GuardPart;
@@ -131,7 +131,7 @@ impl Acquire<'_> {
     /// Returns whether the caller holds the lock in this client, in at least the requested mode.
     pub fn is_held_by_caller(&self, entry: &LockEntry) -> bool {
         let (kind, mode) = (self.options.kind, Mode::from(self.options.kind));
-        let by_path = Frames::find(&entry.name, |view, is_held| {
+        let by_path = CallStack::find(&entry.name, |view, is_held| {
             (is_held && self.is_same_lock(entry, view) && Mode::from(view.kind) >= mode)
                 .then_some(())
         });
@@ -152,7 +152,7 @@ impl Acquire<'_> {
         if self.options.kind.is_semaphore() {
             return None;
         }
-        Frames::find(&entry.name, |view, is_held| {
+        CallStack::find(&entry.name, |view, is_held| {
             self.is_same_lock(entry, view).then(|| (view.clone(), is_held))
         })
     }

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::store::hash;
 use crate::engine::cache_timing::{MIN_CYCLE_TIME, PROBE_INTERVAL};
 use crate::engine::{
-    Acquire, Frames, GuardView, LockEntry, LockOptions, MAX_CONCURRENT_REQUESTS, Signal, Signals,
+    Acquire, CallStack, GuardView, LockEntry, LockOptions, MAX_CONCURRENT_REQUESTS, Signal, Signals,
 };
 use crate::locks::lock::Lock;
 use crate::protocol::signal::PROBE_PREFIX;
@@ -39,7 +39,7 @@ struct Probe {
 
 /// Completes if waiting for the read lock `key` is a deadlock, with the caller's lock in that cycle.
 pub async fn detect(key: &LockEntry) -> Arc<str> {
-    if !Frames::current().has_reentrant_caller() {
+    if !CallStack::current().has_reentrant_caller() {
         return pending().await;
     }
     chase(key).await
@@ -80,7 +80,7 @@ impl Lock {
     /// Passes probes on for as long as an acquire of this lock waits within another. It
     /// sends no probe of its own, because only a lookup gives way.
     pub(in crate::locks) async fn relay_probes(&self) -> Infallible {
-        let may_relay = Frames::current().has_reentrant_caller()
+        let may_relay = CallStack::current().has_reentrant_caller()
             && self.session().capabilities().supports(Feature::ContentionEvents)
             && !self.options.tags.is_for_cache
             && !self.has_choice();
@@ -132,7 +132,7 @@ impl Lock {
 
 /// A waiter for a semaphore can be served by any of its holders, so it proves no cycle.
 fn awaited_locks() -> Vec<GuardView> {
-    let callers = Frames::current();
+    let callers = CallStack::current();
     callers
         .awaited_locks()
         .filter(|view| !view.kind.is_semaphore())

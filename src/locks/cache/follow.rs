@@ -10,7 +10,7 @@ use super::flight::{Flight, FlightLeader, LeaderState, Outcome, Started};
 use super::miss::Miss;
 use super::patience::{GiveUp, Patience};
 use crate::engine::cache_timing::{INDIRECT_CYCLE_TIME, LOAD_CHECK_INTERVAL, MIN_SHARED_TIME};
-use crate::engine::{Awaited, Frames, GuardView};
+use crate::engine::{Awaited, CallStack, GuardView};
 use crate::runtime::with_timers;
 
 pub enum FollowResult<'a, T> {
@@ -34,7 +34,7 @@ pub struct Follower<'a, 'b, T> {
 
 impl<'a, T> Follower<'a, '_, T> {
     pub async fn follow(self) -> FollowResult<'a, T> {
-        if Frames::current().has_caller() {
+        if CallStack::current().has_caller() {
             return with_timers(pin!(self.wait())).await;
         }
         // Like a writer, a follower waits for the leader's read, which its own task may be holding.
@@ -43,7 +43,7 @@ impl<'a, T> Follower<'a, '_, T> {
     }
 
     async fn wait(self) -> FollowResult<'a, T> {
-        let _following = Frames::record_wait(|| Awaited::OtherLoad);
+        let _following = CallStack::record_wait(|| Awaited::OtherLoad);
         let (flight, since) = (self.flight, Instant::now());
         loop {
             let attempt = flight.attempt();
@@ -97,7 +97,7 @@ impl<'a, T> Follower<'a, '_, T> {
         if leader.started.get().is_some() {
             return pending().await;
         }
-        let _acquiring = Frames::record_wait(|| Awaited::Lock(self.miss.read.display_name()));
+        let _acquiring = CallStack::record_wait(|| Awaited::Lock(self.miss.read.display_name()));
         // A leader that reads through first does so for all its followers.
         let times = self.patience.read_through_at().zip(leader.read_through_at);
         if times.is_some_and(|(own, leaders)| own >= leaders) {
@@ -118,8 +118,8 @@ impl<'a, T> Follower<'a, '_, T> {
         if is_overdue && self.patience.has_started_over() {
             return Some(FollowResult::GaveUp(self.patience.give_up()));
         }
-        let is_held_by_caller = |name: &str| Frames::find(name, |_, _| Some(())).is_some();
-        let may_await_caller = Frames::current().has_caller()
+        let is_held_by_caller = |name: &str| CallStack::find(name, |_, _| Some(())).is_some();
+        let may_await_caller = CallStack::current().has_caller()
             && ((since.elapsed() >= MIN_SHARED_TIME && load.awaits_lock(is_held_by_caller))
                 || (since.elapsed() >= INDIRECT_CYCLE_TIME && load.is_waiting()));
         let must_leave = is_overdue || may_await_caller;

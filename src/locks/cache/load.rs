@@ -12,7 +12,7 @@ use super::core::{LockSource, Options};
 use super::job::PerKey;
 use super::read_lock::{Protection, ReadLock};
 use crate::engine::cache_timing::{LOAD_CHECK_INTERVAL, SLOW_LOAD};
-use crate::engine::{Call, Frames, GuardView, Load, Role, answer_writers};
+use crate::engine::{Call, CallKind, CallStack, GuardView, Load, answer_writers};
 use crate::error::{LockError, TimeoutCause};
 use crate::runtime::{join_all, with_timers};
 
@@ -21,7 +21,7 @@ pub struct LoadScope {
     call: Call,
     /// `None` for a key that is read through, without a lock.
     protections: PerKey<Option<Protection>>,
-    caller: Frames,
+    caller: CallStack,
     pub load: Arc<Load>,
     options: Options,
     started_at: Instant,
@@ -31,7 +31,7 @@ impl LoadScope {
     /// Extends the current call path, which the load keeps if it moves to another task. `protections`
     /// are sorted by name.
     pub fn new(load: Arc<Load>, protections: PerKey<Option<Protection>>, options: Options) -> Self {
-        let caller = Frames::current();
+        let caller = CallStack::current();
         Self {
             call: call(&caller, &load, &protections),
             protections,
@@ -175,7 +175,7 @@ impl LoadScope {
     }
 }
 
-fn call(caller: &Frames, load: &Arc<Load>, protections: &[Option<Protection>]) -> Call {
+fn call(caller: &CallStack, load: &Arc<Load>, protections: &[Option<Protection>]) -> Call {
     let reads = protections.iter().flatten().map(|protection| protection.read().clone());
-    caller.clone().call_as(reads, Role::Load(load.clone()))
+    caller.clone().call_as(reads, CallKind::Load(load.clone()))
 }

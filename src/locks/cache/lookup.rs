@@ -16,7 +16,7 @@ use super::error::LoadError;
 use super::flight::{FlightLeader, SharedError};
 use super::job::{LoadJob, Values};
 use super::miss::{Miss, Next};
-use crate::engine::Frames;
+use crate::engine::CallStack;
 use crate::error::LockError;
 
 impl<T> Core<T> {
@@ -92,7 +92,8 @@ impl<T> Core<T> {
     {
         // A load in a task could outlive its caller's wait. If it can re-enter the caller's locks,
         // it would then run inside them, concurrently with the caller.
-        let is_inline = job.leaders().next().is_none() || Frames::current().has_reentrant_caller();
+        let is_inline =
+            job.leaders().next().is_none() || CallStack::current().has_reentrant_caller();
         if !is_inline {
             job.leaders().for_each(FlightLeader::move_to_task);
         }

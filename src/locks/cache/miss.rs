@@ -13,7 +13,7 @@ use super::follow::{FollowResult, Follower};
 use super::job::LoadKey;
 use super::patience::{GiveUp, Patience};
 use super::read_lock::{Protection, ReadLock};
-use crate::engine::{Frames, Load, LockEntry};
+use crate::engine::{CallStack, Load, LockEntry};
 use crate::error::{LockError, TimeoutCause};
 use crate::locks::lock::Lock;
 use crate::locks::validate;
@@ -159,7 +159,7 @@ impl<'a, T> Miss<'a, T> {
         let is_own = |load: &Load| {
             load.cache == self.core.id() && load.names.binary_search(&self.entry.name).is_ok()
         };
-        if Frames::current().loads().any(is_own) {
+        if CallStack::current().loads().any(is_own) {
             return Err(LockError::Refused(format!(
                 "the load of {:?} needs its own value (break the cycle between the loads)",
                 self.entry.name

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::core::Options;
 use crate::engine::cache_timing::{MIN_SHARED_TIME, SLOW_LOAD};
-use crate::engine::{Frames, Session};
+use crate::engine::{CallStack, Session};
 use crate::locks::lock::MAX_WAIT;
 
 /// After this many loads whose result was of no use to it, a lookup no longer follows others.
@@ -100,7 +100,7 @@ impl Patience {
         // A load without the lock is already what a caller that reads through would run instead.
         let read_through = self.read_through_after.filter(|_| has_read_lock);
         // The load may be among the waiters for the caller's lock, by way of another task or process.
-        let cycle = Frames::current().awaited_locks().next().map(|_| SLOW_LOAD);
+        let cycle = CallStack::current().awaited_locks().next().map(|_| SLOW_LOAD);
         let shortest = if is_first_load {
             MIN_SHARED_TIME
         } else {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::core::{LockSource, Locks, Options};
 use crate::engine::{
-    Acquire, CacheLease, Claim, Covered, CoveredRead, Frames, Generation, GuardPart, GuardView,
+    Acquire, CacheLease, CallStack, Claim, Covered, CoveredRead, Generation, GuardPart, GuardView,
     LockEntry, LockOptions, OwnedTicket, Priority, RETRY_DELAY, is_unbroken,
 };
 use crate::error::LockError;
@@ -240,7 +240,7 @@ impl ReadLock<'_> {
 
 /// Others may be waiting for a lookup within a lock or a load, so it does not queue behind the rest.
 pub fn priority() -> Priority {
-    match Frames::current().has_caller() {
+    match CallStack::current().has_caller() {
         true => Priority::Holder,
         false => Priority::Caller,
     }

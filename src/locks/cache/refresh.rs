@@ -31,7 +31,7 @@ use super::metrics::Refreshed;
 use super::read_lock::{Protection, ReadLock};
 use super::store::Entry;
 use crate::engine::cache_timing::{SLOW_LOAD, WRITER_HEAD_START};
-use crate::engine::{Frames, Load, Standing, Ticket};
+use crate::engine::{CallStack, Load, Standing, Ticket};
 use crate::error::LockError;
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
@@ -111,7 +111,7 @@ impl<T: Send + Sync + 'static> Core<T> {
         self.start_sweeper();
         let keys: Vec<_> = refresh.targets.iter().map(|it| refresh.key(it)).collect();
         // The refresh outlives its caller, so it must not capture the caller's locks.
-        let start = || Frames::default().sync_scope(|| load(&keys));
+        let start = || CallStack::default().sync_scope(|| load(&keys));
         let load = catch_unwind(AssertUnwindSafe(start)).map_err(|_| Failure::Panic);
         refresh.spawn(load.map(|load| load.map_err(|_| Failure::Load).boxed()));
     }
@@ -299,7 +299,7 @@ fn blocks_a_writer(holds: Vec<Arc<Ticket>>) -> BoxFuture<'static, ()> {
 /// `close` never waits for a refresh, even if it waits for the caller.
 fn is_closing<T>(core: &Core<T>) -> bool {
     let lifecycle = core.locks.session().shutdown.lifecycle();
-    lifecycle.admit(|| Frames::default().sync_scope(Frames::origin)).is_err()
+    lifecycle.admit(|| CallStack::default().sync_scope(CallStack::origin)).is_err()
 }
 
 async fn pause(length: Duration) {

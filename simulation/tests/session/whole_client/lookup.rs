@@ -13,7 +13,7 @@ use super::caller::{Caller, OnDrop};
 use super::errors::{Call, INVALID_KEY, MIN_LOAD_LIMIT};
 use super::observer::{Activity, Change, Property};
 use super::program::{ABSENT, Fault, Form, INVALID, KEYS, Lookup, Mode, Step, Tag, Target};
-use crate::engine::Frames;
+use crate::engine::CallStack;
 use crate::error::LockError;
 use crate::locks::LoadError;
 use crate::protocol::Kind;
@@ -88,7 +88,7 @@ impl Caller {
                 _ => body.clone(),
             };
             // `get_with` calls the function of a miss as a load, and that of a refresh outside any call.
-            if lookup.form != Form::Get && !Frames::current().has_caller() {
+            if lookup.form != Form::Get && !CallStack::current().has_caller() {
                 let running = match lookup.form {
                     Form::Single => Arc::default(),
                     _ => caches.refreshing.clone(),
@@ -236,7 +236,7 @@ impl Wait {
         };
         async move {
             let _claim = claim;
-            let is_detached = !Frames::current().has_reentrant_caller();
+            let is_detached = !CallStack::current().has_reentrant_caller();
             let detail = || "a refresh can re-enter its caller's locks".to_owned();
             wait.caller.check(Property::Exclusion, is_detached, detail);
             wait.load(keys, body).await.map(|_| rows)

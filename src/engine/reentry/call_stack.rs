@@ -1,4 +1,6 @@
-//! The task-local list of the `with` calls that enclose the running code.
+//! The task-local stack of the calls under a lock, such as `Lock::call`, that enclose the running code.
+//!
+//! A re-entry searches it for the caller's guard. The public `CallPath` is this stack and the `Owner`.
 
 use std::iter;
 use std::sync::Arc;
@@ -12,26 +14,26 @@ use crate::engine::session::shutdown::lifecycle::Origin;
 use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 tokio::task_local! {
-    static CURRENT: Frames;
+    static CURRENT: CallStack;
 }
 
-/// A call path. It keeps no lock alive.
+/// A stack of calls, with the innermost on top. It keeps no lock alive.
 #[derive(Clone, Default)]
-pub struct Frames(Option<Arc<Frame>>);
+pub struct CallStack(Option<Arc<Frame>>);
 
-/// One `with` call.
+/// One call under a lock.
 struct Frame {
     /// Sorted by name.
     views: SmallVec<[GuardView; 1]>,
-    /// A task that was given the call path can outlive the call.
+    /// A task that was given the stack can outlive the call.
     has_returned: AtomicBool,
-    role: Role,
-    caller: Frames,
+    kind: CallKind,
+    caller: CallStack,
 }
 
 /// What a call is for.
 #[derive(Clone)]
-pub enum Role {
+pub enum CallKind {
     Work,
     /// A cache's load.
     Load(Arc<Load>),
@@ -39,41 +41,41 @@ pub enum Role {
     Uncancellable,
 }
 
-/// A call path whose innermost `with` returns when this is dropped.
-pub struct Call(Frames);
+/// A stack whose innermost call returns when this is dropped.
+pub struct Call(CallStack);
 
-/// Guards that keep all locks of a call path held, and a call path through them.
+/// Guards that keep all locks of a stack held, and a stack through them.
 #[derive(Default)]
-pub struct PinnedFrames {
+pub struct PinnedStack {
     // Dropped first, so that no callee mistakes the end of a guard for a loss.
     calls: Vec<Call>,
     guards: Vec<GuardPart>,
 }
 
-impl Frames {
+impl CallStack {
     pub fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_default()
     }
 
     /// Adds a call that holds `views`, which must be sorted by name.
     pub fn call(self, views: impl IntoIterator<Item = GuardView>) -> Call {
-        self.call_as(views, Role::Work)
+        self.call_as(views, CallKind::Work)
     }
 
-    /// Like [`call`](Self::call), for any role.
-    pub fn call_as(self, views: impl IntoIterator<Item = GuardView>, role: Role) -> Call {
+    /// Like [`call`](Self::call), for any kind.
+    pub fn call_as(self, views: impl IntoIterator<Item = GuardView>, kind: CallKind) -> Call {
         // Faster than `collect` for one name.
         let mut own = SmallVec::new();
         views.into_iter().for_each(|view| own.push(view));
         Call(Self(Some(Arc::new(Frame {
             views: own,
             has_returned: AtomicBool::new(false),
-            role,
+            kind,
             caller: self,
         }))))
     }
 
-    /// Makes this the current path while `work` runs.
+    /// Makes this the current stack while `work` runs.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
     }
@@ -83,7 +85,7 @@ impl Frames {
         CURRENT.sync_scope(self, work)
     }
 
-    /// Applies `query` to the guards of `name` on the current path, from the innermost outwards,
+    /// Applies `query` to the guards of `name` on the current stack, from the innermost outwards,
     /// and returns its first result. `query` also learns whether the guard is still held.
     pub fn find<T>(name: &str, query: impl Fn(&GuardView, bool) -> Option<T>) -> Option<T> {
         let search = |frame: &Frame| {
@@ -98,35 +100,35 @@ impl Frames {
                 (!frame.has_returned.load(SeqCst)).then(|| query(view, is_held))?
             })
         };
-        CURRENT.try_with(|frames| frames.iter().find_map(search)).ok()?
+        CURRENT.try_with(|stack| stack.iter().find_map(search)).ok()?
     }
 
-    /// Keeps every lock on this path held, for work that cannot be cancelled with its callers.
-    pub fn pin(&self) -> PinnedFrames {
-        let mut pinned = PinnedFrames::default();
+    /// Keeps every lock on this stack held, for work that cannot be cancelled with its callers.
+    pub fn pin(&self) -> PinnedStack {
+        let mut pinned = PinnedStack::default();
         let frames: Vec<_> = self.iter().collect();
         for frame in frames.into_iter().rev() {
             let start = pinned.guards.len();
             let guards = frame.views.iter().filter_map(GuardPart::share);
             pinned.guards.extend(guards);
             let views = pinned.guards[start..].iter().map(GuardPart::view).cloned();
-            let call = pinned.frames().call_as(views, frame.role.clone());
+            let call = pinned.stack().call_as(views, frame.kind.clone());
             pinned.calls.push(call);
         }
         pinned
     }
 
-    /// Returns whether a call on this path is still running.
+    /// Returns whether a call on this stack is still running.
     pub fn has_caller(&self) -> bool {
         self.running().next().is_some()
     }
 
-    /// Returns whether a call on this path, other than a load, holds a lock that callees re-enter.
+    /// Returns whether a call on this stack, other than a load, holds a lock that callees re-enter.
     pub fn has_reentrant_caller(&self) -> bool {
         self.locks().any(|view| !view.kind.is_semaphore())
     }
 
-    /// Returns the locks that the calls on this path hold, other than those of loads.
+    /// Returns the locks that the calls on this stack hold, other than those of loads.
     pub fn locks(&self) -> impl Iterator<Item = &GuardView> {
         let callers = self.running().filter(|frame| frame.load().is_none());
         callers.flat_map(|frame| &frame.views)
@@ -139,14 +141,14 @@ impl Frames {
         })
     }
 
-    /// Returns the cache loads on this path.
+    /// Returns the cache loads on this stack.
     pub fn loads(&self) -> impl Iterator<Item = &Load> {
         self.running().filter_map(Frame::load)
     }
 
     /// Returns whether the running code is part of work that `close` waits for.
     pub fn origin() -> Origin {
-        let is_uncancellable = |frame: &Frame| matches!(frame.role, Role::Uncancellable);
+        let is_uncancellable = |frame: &Frame| matches!(frame.kind, CallKind::Uncancellable);
         if Self::current().running().any(is_uncancellable) {
             Origin::UncancellableWork
         } else {
@@ -154,11 +156,11 @@ impl Frames {
         }
     }
 
-    /// Records a wait in the cache loads on the current path, if any, until the result is dropped.
+    /// Records a wait in the cache loads on the current stack, if any, until the result is dropped.
     pub fn record_wait(awaited: impl Fn() -> Awaited) -> Option<Arc<Awaited>> {
-        let record = |frames: &Self| {
+        let record = |stack: &Self| {
             let mut wait = None;
-            for load in frames.loads() {
+            for load in stack.loads() {
                 load.add_wait(wait.get_or_insert_with(|| Arc::new(awaited())));
             }
             wait
@@ -177,14 +179,14 @@ impl Frames {
 
 impl Frame {
     fn load(&self) -> Option<&Load> {
-        match &self.role {
-            Role::Load(load) => Some(load),
-            Role::Work | Role::Uncancellable => None,
+        match &self.kind {
+            CallKind::Load(load) => Some(load),
+            CallKind::Work | CallKind::Uncancellable => None,
         }
     }
 }
 
-impl Drop for Frames {
+impl Drop for CallStack {
     /// Iterates, because a chain of tasks can add enough frames to overflow the stack.
     fn drop(&mut self) {
         while let Some(mut frame) = self.0.take().and_then(Arc::into_inner) {
@@ -194,11 +196,11 @@ impl Drop for Frames {
 }
 
 impl Call {
-    pub fn frames(&self) -> Frames {
+    pub fn stack(&self) -> CallStack {
         self.0.clone()
     }
 
-    /// Makes this the current path while `work` runs.
+    /// Makes this the current stack while `work` runs.
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(self.0.clone(), work)
     }
@@ -219,12 +221,12 @@ impl Drop for Call {
     }
 }
 
-impl PinnedFrames {
+impl PinnedStack {
     pub fn views(&self) -> impl Iterator<Item = &GuardView> {
         self.guards.iter().map(GuardPart::view)
     }
 
-    pub fn frames(&self) -> Frames {
-        self.calls.last().map(Call::frames).unwrap_or_default()
+    pub fn stack(&self) -> CallStack {
+        self.calls.last().map(Call::stack).unwrap_or_default()
     }
 }
