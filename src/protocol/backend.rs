@@ -110,13 +110,13 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Returns how many waiters at the front of a queue always recheck, or `None` if all do. The others
-    /// rely on [`queue_silence`](Self::queue_silence), so any waiter's request must serve the whole queue.
-    fn places_without_rest(&self) -> Option<NonZeroU32> {
+    /// rely on [`queue_idle_time`](Self::queue_idle_time), so any waiter's request must serve the whole queue.
+    fn backoff_threshold(&self) -> Option<NonZeroU32> {
         None
     }
 
     /// Returns how long ago any waiter for `name` sent a request, or `None` if that is unknown.
-    async fn queue_silence(&self, _name: &str) -> Result<Option<Duration>> {
+    async fn queue_idle_time(&self, _name: &str) -> Result<Option<Duration>> {
         Ok(None)
     }
 

@@ -41,7 +41,7 @@ pub fn decode_reply(text: &str, lease: Duration) -> Result<Reply> {
 }
 
 /// Decodes the `PTTL` of a queue. Every version of the script restarts it at each request of a waiter.
-pub fn decode_queue_silence(text: &str) -> Option<Duration> {
+pub fn decode_queue_idle_time(text: &str) -> Option<Duration> {
     QUEUE_TTL.checked_sub(Duration::from_millis(text.parse().ok()?))
 }
 

@@ -59,9 +59,9 @@ pub const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// On Redis, a queue expires this long after the last request from any waiter.
 pub const QUEUE_TTL: Duration = Duration::from_secs(45);
 
-/// On Redis, the waiters in these first places of a queue always recheck. Their rechecks take about a
+/// On Redis, the waiters in these first places of a queue never back off. Their rechecks take about a
 /// tenth of a server core.
-pub const PLACES_WITHOUT_REST: NonZeroU32 = NonZeroU32::new(1000).expect("it is not zero");
+pub const BACKOFF_THRESHOLD: NonZeroU32 = NonZeroU32::new(1000).expect("it is not zero");
 
 /// On Redis, a lock's hash outlives its last lease by between [`QUEUE_TTL`] and this.
 pub const HASH_TTL: Duration = Duration::from_secs(60);
@@ -100,7 +100,7 @@ const _: () = {
     );
     assert!(
         ms(MAX_DELEGATION) + ms(RELAXED_RECHECK_INTERVAL) < ms(QUEUE_TTL),
-        "a waiter that does not rest must send a request of its own before its queue expires"
+        "a waiter that does not back off must send a request of its own before its queue expires"
     );
     assert!(
         ms(QUEUE_TTL) < ms(HASH_TTL),

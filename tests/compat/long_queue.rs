@@ -1,4 +1,4 @@
-// A waiter that rests relies on the rechecks of a released client. Included by `rolling_upgrade.rs`,
+// A waiter that backs off relies on the rechecks of a released client. Included by `rolling_upgrade.rs`,
 // which defines `released`.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::support::time::{with_timeout, with_timeout_after};
 
 /// The released client evicts the waiters ahead, and then asks the new head for a sign of life.
 #[tokio::test(flavor = "multi_thread")]
-async fn resting_waiter_keeps_its_place_at_the_head() -> Result<()> {
+async fn far_waiter_keeps_its_place_at_the_head() -> Result<()> {
     let server = Server::start();
     let old = released::Client::connect(server.url()).await?;
     let new = lockwright::Client::connect(server.url()).await?;

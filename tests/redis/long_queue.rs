@@ -1,4 +1,4 @@
-//! Waiters far back in a queue rest. The simulation's `resting` tests check their bounds.
+//! Waiters far back in a queue rest. The simulation's `far` tests check their bounds.
 
 use lockwright::{Client, LockError};
 
@@ -13,7 +13,7 @@ use crate::support::time::{eventually, with_timeout};
 /// A client whose commands are counted.
 struct Watched {
     client: Client,
-    looks: Proxy,
+    polls: Proxy,
     scripts: Proxy,
 }
 
@@ -23,27 +23,27 @@ impl Watched {
     }
 
     async fn connect_as(server: &Server, user_info: &str) -> Self {
-        let looks = Proxy::to(server.port());
-        let scripts = Proxy::to(looks.port());
-        looks.inject("\r\nPTTL\r\n", Fault::Duplicate, usize::MAX);
+        let polls = Proxy::to(server.port());
+        let scripts = Proxy::to(polls.port());
+        polls.inject("\r\nPTTL\r\n", Fault::Duplicate, usize::MAX);
         scripts.inject("\r\nEVALSHA\r\n", Fault::Duplicate, usize::MAX);
         Self {
             client: connect(format!("redis://{user_info}127.0.0.1:{}", scripts.port())).await,
-            looks,
+            polls,
             scripts,
         }
     }
 
-    /// Waits for three looks without a request between them. On a slow machine, a rest can end sooner.
-    async fn rests(&self) {
-        let (mut scripts, mut looks) = (0, 0);
-        let looks_in_a_row = async || {
+    /// Waits for three polls without a request between them. On a slow machine, a backoff can end sooner.
+    async fn backs_off(&self) {
+        let (mut scripts, mut polls) = (0, 0);
+        let polls_in_a_row = async || {
             if self.scripts.captured() > scripts {
-                (scripts, looks) = (self.scripts.captured(), self.looks.captured());
+                (scripts, polls) = (self.scripts.captured(), self.polls.captured());
             }
-            self.looks.captured() - looks
+            self.polls.captured() - polls
         };
-        count_reaches("a rest", 3, looks_in_a_row).await;
+        count_reaches("a backoff", 3, polls_in_a_row).await;
     }
 }
 
@@ -54,7 +54,7 @@ async fn length_reaches(server: &Server, length: i64) {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn far_waiter_rests_only_while_others_recheck() -> Result {
+async fn far_waiter_backs_off_only_while_others_recheck() -> Result {
     let server = Server::start();
     let (front, near) = (connect(server.url()).await, Watched::connect(&server).await);
     let far = Watched::connect(&server).await;
@@ -67,8 +67,8 @@ async fn far_waiter_rests_only_while_others_recheck() -> Result {
     add_crashed_waiters(&server, 9000);
     let activity = Activity::start(&server);
     let _last = tokio::spawn(far.client.fair_lock("a").lock());
-    far.rests().await;
-    assert_eq!(near.looks.captured(), 0);
+    far.backs_off().await;
+    assert_eq!(near.polls.captured(), 0);
 
     let scripts = far.scripts.captured();
     drop(activity);
@@ -82,7 +82,7 @@ async fn far_waiter_rests_only_while_others_recheck() -> Result {
 /// Here the server refuses only that client's writes, so that the queue stays active.
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn refused_write_ends_a_rest() -> Result {
+async fn refused_write_ends_the_backoff() -> Result {
     let server = Server::start();
     command(&server, "ACL SETUSER far on >secret ~* &* +@all");
     let far = Watched::connect_as(&server, "far:secret@").await;
@@ -93,7 +93,7 @@ async fn refused_write_ends_a_rest() -> Result {
     add_crashed_waiters(&server, 10_000);
     let _activity = Activity::start(&server);
     let waiter = tokio::spawn(far.client.fair_lock("a").lock());
-    far.rests().await;
+    far.backs_off().await;
 
     command(&server, "ACL SETUSER far -@write");
     let outcome = with_timeout("the refusal", waiter).await?;

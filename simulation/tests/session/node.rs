@@ -12,7 +12,7 @@ use simulation::server::{OutOfMemory, Server};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::protocol::timing::PLACES_WITHOUT_REST;
+use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{Event, LockInfo, codec};
 use crate::scripts::{
     FENCED_SCRIPT, INSPECT_SCRIPT, QUEUE_PTTL_SCRIPT, ScriptCall, decode_event, take_messages,
@@ -27,7 +27,7 @@ pub struct Node {
     connections: Mutex<Vec<Arc<Connection>>>,
     faults_enabled: AtomicBool,
     stops: Mutex<Option<Stops>>,
-    pub places_without_rest: Mutex<NonZeroU32>,
+    pub backoff_threshold: Mutex<NonZeroU32>,
 }
 
 /// The times at which a server with uneven delay does not run.
@@ -97,7 +97,7 @@ impl Node {
             connections: Mutex::default(),
             faults_enabled: AtomicBool::new(true),
             stops: Mutex::default(),
-            places_without_rest: Mutex::new(PLACES_WITHOUT_REST),
+            backoff_threshold: Mutex::new(BACKOFF_THRESHOLD),
         })
     }
 
@@ -167,10 +167,10 @@ impl Node {
         codec::decode_locks(&lines, |_| Some(name.to_owned())).next()
     }
 
-    pub fn queue_silence(&self, name: &str) -> Option<Duration> {
+    pub fn queue_idle_time(&self, name: &str) -> Option<Duration> {
         let call = ScriptCall::inspect(name);
         let lines = self.server().eval(QUEUE_PTTL_SCRIPT, &call.keys, &call.argv);
-        codec::decode_queue_silence(&lines.expect("PTTL writes nothing").concat())
+        codec::decode_queue_idle_time(&lines.expect("PTTL writes nothing").concat())
     }
 
     fn publish(&self, Message { channel, payload }: Message) {

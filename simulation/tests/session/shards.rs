@@ -62,12 +62,12 @@ impl Backend for Shards {
         self.of(name).is_connected()
     }
 
-    fn places_without_rest(&self) -> Option<NonZeroU32> {
-        self.0[0].places_without_rest()
+    fn backoff_threshold(&self) -> Option<NonZeroU32> {
+        self.0[0].backoff_threshold()
     }
 
-    async fn queue_silence(&self, name: &str) -> Result<Option<Duration>> {
-        self.of(name).queue_silence(name).await
+    async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
+        self.of(name).queue_idle_time(name).await
     }
 
     fn can_change_primary(&self) -> bool {

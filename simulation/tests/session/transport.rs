@@ -234,12 +234,12 @@ impl Backend for SimulatedBackend {
         self.connection.is_up()
     }
 
-    fn places_without_rest(&self) -> Option<NonZeroU32> {
-        Some(*self.node.places_without_rest.lock().unwrap())
+    fn backoff_threshold(&self) -> Option<NonZeroU32> {
+        Some(*self.node.backoff_threshold.lock().unwrap())
     }
 
-    async fn queue_silence(&self, name: &str) -> Result<Option<Duration>> {
-        self.round_trip(|| self.node.queue_silence(name)).await
+    async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
+        self.round_trip(|| self.node.queue_idle_time(name)).await
     }
 
     fn can_change_primary(&self) -> bool {

@@ -76,7 +76,7 @@ use self::token_scale::TokenScale;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::protocol::timing::PLACES_WITHOUT_REST;
+use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Check, Closer, Feature, FencedWrite,
     LockInfo, Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
@@ -264,11 +264,11 @@ impl Backend for RedisBackend {
         !self.router.allows_multi_key_calls() && !self.polling.is_enabled()
     }
 
-    fn places_without_rest(&self) -> Option<NonZeroU32> {
-        Some(PLACES_WITHOUT_REST)
+    fn backoff_threshold(&self) -> Option<NonZeroU32> {
+        Some(BACKOFF_THRESHOLD)
     }
 
-    async fn queue_silence(&self, name: &str) -> Result<Option<Duration>> {
+    async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
         let (lock, queue) = (self.keys.lock(name), self.keys.queue(name));
         // A demoted primary still answers reads. This write changes nothing, and fails as a recheck would.
         let (write, read) = (["HDEL", &lock, "absent:0"], ["PTTL", &queue]);
@@ -276,7 +276,7 @@ impl Backend for RedisBackend {
             self.router.read(&lock, &write),
             self.router.read(&queue, &read)
         )?;
-        Ok(codec::decode_queue_silence(&time_to_live.concat()))
+        Ok(codec::decode_queue_idle_time(&time_to_live.concat()))
     }
 
     fn can_change_primary(&self) -> bool {

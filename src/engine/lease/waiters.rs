@@ -21,7 +21,7 @@ const OUTAGE_STALE_AFTER: Duration = Duration::from_secs(3);
 pub struct Waiters {
     queued: AtomicUsize,
     last_recheck: Mutex<Option<Recheck>>,
-    last_look: Mutex<Option<Box<Look>>>,
+    last_poll: Mutex<Option<Box<IdlePoll>>>,
     outage: Mutex<Option<Box<Outage>>>,
 }
 
@@ -31,10 +31,10 @@ struct Recheck {
     sent_at: Instant,
 }
 
-/// A check on whether any client rechecks, which the waiters that rest share.
-struct Look {
+/// A poll of the queue's idle time, which the waiters that back off share.
+struct IdlePoll {
     next_at: Instant,
-    /// Until the reply arrives, the result of the previous look. No waiter waits for another's reply.
+    /// Until the reply arrives, the result of the previous poll. No waiter waits for another's reply.
     is_active: bool,
 }
 
@@ -94,11 +94,11 @@ impl Waiters {
         delay
     }
 
-    /// Returns whether a look is due. If so, the caller has to send it, and the next is postponed.
-    pub fn begin_look(&self, now: Instant, interval: Duration) -> bool {
-        let mut last = self.last_look.lock_unpoisoned();
+    /// Returns whether a poll is due. If so, the caller has to send it, and the next is postponed.
+    pub fn begin_poll(&self, now: Instant, interval: Duration) -> bool {
+        let mut last = self.last_poll.lock_unpoisoned();
         let last = last.get_or_insert_with(|| {
-            Box::new(Look {
+            Box::new(IdlePoll {
                 next_at: now,
                 is_active: true,
             })
@@ -110,16 +110,16 @@ impl Waiters {
         is_due
     }
 
-    pub fn end_look(&self, is_active: bool) {
-        if let Some(last) = &mut *self.last_look.lock_unpoisoned() {
+    pub fn end_poll(&self, is_active: bool) {
+        if let Some(last) = &mut *self.last_poll.lock_unpoisoned() {
             last.is_active = is_active;
         }
     }
 
-    /// Returns when to look again, or `None` if the queue was silent or a request has failed.
-    pub fn next_look(&self) -> Option<Instant> {
+    /// Returns when to poll again, or `None` if the queue was idle or a request has failed.
+    pub fn next_poll(&self) -> Option<Instant> {
         self.fail_if(|_| true).ok()?;
-        let last = self.last_look.lock_unpoisoned();
+        let last = self.last_poll.lock_unpoisoned();
         last.as_ref().filter(|last| last.is_active).map(|last| last.next_at)
     }
 

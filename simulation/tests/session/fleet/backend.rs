@@ -18,7 +18,7 @@ use super::connection::Connection;
 use super::server::Command;
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
-use crate::protocol::timing::PLACES_WITHOUT_REST;
+use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{
     Backend, BackendError, Capabilities, FencedWrite, LockInfo, Operation, Reply, Request, Result,
     codec,
@@ -153,13 +153,13 @@ impl Backend for BatchingBackend {
         self.connection.is_connected()
     }
 
-    fn places_without_rest(&self) -> Option<NonZeroU32> {
-        Some(PLACES_WITHOUT_REST)
+    fn backoff_threshold(&self) -> Option<NonZeroU32> {
+        Some(BACKOFF_THRESHOLD)
     }
 
-    async fn queue_silence(&self, name: &str) -> Result<Option<Duration>> {
+    async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
         let lines = self.eval(QUEUE_PTTL_SCRIPT, ScriptCall::inspect(name)).await?;
-        Ok(codec::decode_queue_silence(&lines.concat()))
+        Ok(codec::decode_queue_idle_time(&lines.concat()))
     }
 
     fn can_change_primary(&self) -> bool {

@@ -25,7 +25,7 @@ const BRANCHES: [&str; 17] = [
     "repeating an invalidation",
     "a release backs off",
     "allows for uneven delay",
-    "a waiter rests",
+    "a waiter backs off",
 ];
 
 #[derive(Default)]

@@ -67,7 +67,7 @@ fn generate(seed: u64) -> Program {
         program.cache_weight = Some(pick(&[3, 4, 6]));
     }
     if one_in(2) {
-        program.places_without_rest = NonZeroU32::MIN;
+        program.backoff_threshold = NonZeroU32::MIN;
     }
     program
 }

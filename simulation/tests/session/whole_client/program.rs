@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::protocol::Kind;
-use crate::protocol::timing::PLACES_WITHOUT_REST;
+use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::uneven::Delay;
 
 pub const CLIENTS: usize = 3;
@@ -37,7 +37,7 @@ pub struct Program {
     pub cache_weight: Option<u64>,
     pub cache_lease: Option<Duration>,
     pub keeps_free: bool,
-    pub places_without_rest: NonZeroU32,
+    pub backoff_threshold: NonZeroU32,
     pub round_trips: [Duration; CLIENTS],
     pub delay: Delay,
     pub shards: usize,
@@ -218,7 +218,7 @@ impl Program {
             cache_weight: None,
             cache_lease: None,
             keeps_free: false,
-            places_without_rest: PLACES_WITHOUT_REST,
+            backoff_threshold: BACKOFF_THRESHOLD,
             round_trips: [Duration::ZERO; CLIENTS],
             delay: Delay::Even,
             shards: 1,

@@ -302,7 +302,7 @@ pub fn distant_reader() -> Program {
 pub fn long_queue() -> Program {
     let mut program = healthy_on_any_server();
     let traffic = Traffic::new(&mut program, CLIENTS);
-    program.places_without_rest = NonZeroU32::new(pick(&[1, 8, 12])).unwrap();
+    program.backoff_threshold = NonZeroU32::new(pick(&[1, 8, 12])).unwrap();
     let mut work_ahead = Duration::ZERO;
     if one_in(2) {
         (program.mode, work_ahead) = (Mode::OneSickParty, LEASE + 2 * SECOND);

@@ -102,7 +102,7 @@ impl World {
         for node in &nodes {
             node.heal();
             node.set_delay(program.delay);
-            *node.places_without_rest.lock().unwrap() = program.places_without_rest;
+            *node.backoff_threshold.lock().unwrap() = program.backoff_threshold;
         }
         let connect = |index: usize| {
             let id = format!("c{index}");

@@ -2,15 +2,15 @@
 //!
 //! An [`OwnedTicket`] owns a ticket, whether it is still queued or already granted, and releases it on
 //! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`request`] sends
-//! its requests, [`recheck`] and [`rest`] pace them, [`aside`] keeps a writer from stalling readers, and
+//! its requests, [`recheck`] and [`backoff`] pace them, [`aside`] keeps a writer from stalling readers, and
 //! [`tokens`] issues fencing tokens to the tasks that use the hold.
 
 mod aside;
+mod backoff;
 mod duplicate;
 mod keep;
 mod recheck;
 mod request;
-mod rest;
 mod takeover;
 mod tokens;
 mod transfer;

@@ -8,7 +8,7 @@
 //! | By default | [`RECHECK_INTERVAL`] |
 //! | A lease under 15 s | A tenth of the lease, at most 500 ms |
 //! | Very many names that cannot be batched | [`RELAXED_RECHECK_INTERVAL`] |
-//! | Far back in a queue in which others recheck | Longer: see [`rest`](super::rest) |
+//! | Far back in a queue in which others recheck | Longer: see [`backoff`](super::backoff) |
 //! | A backend without events | Shorter towards the head of the queue |
 
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl OwnedTicket {
         }
         sleep(self.time_to_recheck()).await;
         if interval == RECHECK_INTERVAL {
-            self.rest(wait, position).await;
+            self.back_off(wait, position).await;
         }
         // Only a ticket's own request reveals its position.
         if wait.on_queued.is_some() {

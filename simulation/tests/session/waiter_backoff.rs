@@ -1,4 +1,4 @@
-//! The bounds for a waiter that rests far back in a queue.
+//! The bounds for a waiter that backs off far back in a queue.
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -32,7 +32,7 @@ fn server() -> Arc<Node> {
     fastrand::seed(0);
     let node = Node::new(LOCK_SCRIPT);
     node.heal();
-    *node.places_without_rest.lock().unwrap() = NonZeroU32::new(PLACES).unwrap();
+    *node.backoff_threshold.lock().unwrap() = NonZeroU32::new(PLACES).unwrap();
     node
 }
 
@@ -58,7 +58,7 @@ async fn queue(lock: &Lock, length: Duration) -> Job {
     job
 }
 
-/// Queues enough jobs that a waiter behind them rests for three minutes.
+/// Queues enough jobs that a waiter behind them backs off for three minutes.
 async fn backlog(lock: &Lock) -> Vec<Job> {
     let mut jobs = Vec::new();
     for _ in 0..10 * PLACES {
@@ -77,7 +77,7 @@ fn requests(node: &Node, id: &str) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_far_waiters_rest_and_again_after_a_reconnect() {
+async fn only_far_waiters_back_off_and_again_after_a_reconnect() {
     let node = server();
     let holder = connect(&node, "holder");
     let _guard = holder.lock().await.unwrap();
@@ -97,7 +97,7 @@ async fn only_far_waiters_rest_and_again_after_a_reconnect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn position_is_reported_throughout_and_refreshed_after_the_rest() {
+async fn position_is_reported_throughout_and_refreshed_after_the_backoff() {
     let node = server();
     let holder = connect(&node, "holder");
     let _guard = holder.lock().await.unwrap();
@@ -118,7 +118,7 @@ async fn position_is_reported_throughout_and_refreshed_after_the_rest() {
     assert!(positions.len() as u32 * RECHECK_INTERVAL >= rest);
 }
 
-/// The waiters ahead leave or crash just before the holder's lease ends, at every phase of the looks.
+/// The waiters ahead leave or crash just before the holder's lease ends, at every phase of the polls.
 #[tokio::test(start_paused = true)]
 async fn dead_holder_is_noticed_within_a_recheck_interval() {
     for (phase, is_crash) in (0..30).flat_map(|it| [(it, false), (it, true)]) {
@@ -132,7 +132,7 @@ async fn dead_holder_is_noticed_within_a_recheck_interval() {
         let far = queue(&connect(&node, "far"), SECOND).await;
 
         sleep_until(expiry - SLACK).await;
-        assert_eq!(requests(&node, "far"), 1, "the waiter does not rest");
+        assert_eq!(requests(&node, "far"), 1, "the waiter does not back off");
         let mut bound = RECHECK_INTERVAL + SLACK;
         if is_crash {
             bound += GRACE_PERIOD;
@@ -175,7 +175,7 @@ async fn waiter_that_reaches_the_head_unawares_keeps_its_place() {
     let far = queue(&connect(&node, "far"), SECOND).await;
     let behind = eager_waiter(&node).await;
     sleep(5 * SECOND).await;
-    assert_eq!(requests(&node, "far"), 1, "the waiter does not rest");
+    assert_eq!(requests(&node, "far"), 1, "the waiter does not back off");
 
     drop(guard);
     assert!(far.await.unwrap().unwrap() < behind.await.unwrap().unwrap());
@@ -184,7 +184,7 @@ async fn waiter_that_reaches_the_head_unawares_keeps_its_place() {
 /// Returns when the first and the last of a client's waiters fail, after it is cut off.
 async fn failures_in_an_outage(places: u32) -> RangeInclusive<Duration> {
     let node = server();
-    *node.places_without_rest.lock().unwrap() = NonZeroU32::new(places).unwrap();
+    *node.backoff_threshold.lock().unwrap() = NonZeroU32::new(places).unwrap();
     let holder = connect(&node, "holder");
     let _guard = holder.lock().await.unwrap();
     let _ahead = (eager_waiter(&node).await, backlog(&holder).await);
@@ -204,9 +204,9 @@ async fn failures_in_an_outage(places: u32) -> RangeInclusive<Duration> {
 
 #[tokio::test(start_paused = true)]
 async fn outage_is_reported_at_most_an_interval_later() {
-    let awake = failures_in_an_outage(1000).await;
-    let resting = failures_in_an_outage(PLACES).await;
-    println!("{resting:?}, and {awake:?} without rest");
-    assert!(*resting.start() <= *awake.start() + RECHECK_INTERVAL);
-    assert!(*resting.end() <= *awake.end() + RECHECK_INTERVAL);
+    let near = failures_in_an_outage(1000).await;
+    let far = failures_in_an_outage(PLACES).await;
+    println!("{far:?}, and {near:?} without backoff");
+    assert!(*far.start() <= *near.start() + RECHECK_INTERVAL);
+    assert!(*far.end() <= *near.end() + RECHECK_INTERVAL);
 }
