@@ -15,7 +15,7 @@ use crate::{MILLI, SECOND};
 const PAGE_SIZE: usize = 20;
 const PAGES_PER_SECOND: u32 = 3;
 
-/// About a minute, which outlasts the first estimate of the noise.
+/// About a minute, which outlasts the first estimate of the jitter.
 const PAGES: usize = 180;
 
 const LONG_PAUSES: Delay = Delay::Pauses(Duration::from_millis(400));
@@ -26,7 +26,7 @@ struct Service {
     delay: Delay,
     speed: Speed,
     min_cache_window: u32,
-    patience: Duration,
+    caller_timeout: Duration,
     /// One in this many callers leaves at once.
     hang_ups: Option<usize>,
 }
@@ -37,7 +37,7 @@ impl Service {
             delay,
             speed: Speed::REDIS,
             min_cache_window: MIN_WINDOW,
-            patience: Duration::MAX,
+            caller_timeout: Duration::MAX,
             hang_ups: None,
         }
     }
@@ -58,7 +58,7 @@ impl Service {
             } else {
                 waits.push(tokio::spawn(async move {
                     let began = Instant::now();
-                    if let Ok(outcome) = timeout(self.patience, page).await {
+                    if let Ok(outcome) = timeout(self.caller_timeout, page).await {
                         outcome.unwrap();
                     }
                     began.elapsed()
@@ -118,7 +118,7 @@ fn callers_that_hang_up_do_not_throttle_the_others() {
 #[test]
 fn callers_keep_up_if_their_timeout_allows_for_two_pauses() {
     let service = Service {
-        patience: SECOND,
+        caller_timeout: SECOND,
         ..Service::on(LONG_PAUSES)
     };
     for seed in 0..4 {
@@ -131,17 +131,17 @@ fn callers_keep_up_if_their_timeout_allows_for_two_pauses() {
 fn high_minimum_serves_callers_with_short_timeouts() {
     let service = Service {
         min_cache_window: 256,
-        patience: 500 * MILLI,
+        caller_timeout: 500 * MILLI,
         ..Service::on(LONG_PAUSES)
     };
     // The first pages also wait for the cache's volume lease.
-    assert!(service.run(0)[10..].iter().all(|wait| *wait < service.patience));
+    assert!(service.run(0)[10..].iter().all(|wait| *wait < service.caller_timeout));
 }
 
 /// Ten cold caches get three times the misses that a server under a CPU quota can serve. Returns their
-/// rate of loads once they have had time to measure noise, as a share of the server's unbatched capacity.
+/// rate of loads once they have had time to measure jitter, as a share of the server's unbatched capacity.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn useful_share_of_a_refill(miss: Duration, patience: Duration) -> f64 {
+async fn useful_share_of_a_refill(miss: Duration, caller_timeout: Duration) -> f64 {
     const PHASE: Duration = Duration::from_secs(6);
     fastrand::seed(0);
     let (fleet, mut random) = (Fleet::new(NEAR), Rng::with_seed(0));
@@ -155,7 +155,7 @@ async fn useful_share_of_a_refill(miss: Duration, patience: Duration) -> f64 {
             due += arrival_gap(&mut random, miss / 3);
             sleep_until(due).await;
             let lookup = random.choice(&clients).unwrap().get(random.usize(..5000));
-            tokio::spawn(timeout(patience, lookup));
+            tokio::spawn(timeout(caller_timeout, lookup));
         }
         fleet.rows.loads() - earlier_loads
     };
@@ -165,12 +165,12 @@ async fn useful_share_of_a_refill(miss: Duration, patience: Duration) -> f64 {
     (loads as u32 * miss).div_duration_f64(PHASE)
 }
 
-/// A quota is noise too. If clients allow for too much of it, replies arrive after their callers have left.
+/// A quota is jitter too. If clients allow for too much of it, replies arrive after their callers have left.
 #[test]
 fn caches_refill_under_a_cpu_quota() {
-    for (miss, patience) in [(5, 500), (2, 500), (2, 200)] {
-        let share = useful_share_of_a_refill(miss * MILLI, patience * MILLI);
-        println!("misses of {miss} ms, timeouts of {patience} ms: {share:.2}");
+    for (miss, caller_timeout) in [(5, 500), (2, 500), (2, 200)] {
+        let share = useful_share_of_a_refill(miss * MILLI, caller_timeout * MILLI);
+        println!("misses of {miss} ms, timeouts of {caller_timeout} ms: {share:.2}");
         assert!(share > 0.9);
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! It is first in, first out until a caller gives up. Under overload, that order would serve only the
 //! callers that are about to time out, and none of them would stay to cache its value. So the queue
-//! remembers how long a caller waited before it gave up, its *patience*, and then prefers:
+//! uses a form of adaptive LIFO. It takes that caller's wait as the callers' timeout, and then prefers:
 //!
-//! 1. The oldest request that has waited for twice as long, since its caller is more patient.
+//! 1. The oldest request that has waited for twice as long, since its caller has a longer timeout.
 //! 2. The oldest one that can still get its reply within half of that time.
 //! 3. The newest one.
 //!
-//! Requests that arrive together are sent together, because a page needs all of its keys.
+//! Requests that arrive together are sent together, because a batch needs all of its keys.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -28,7 +28,7 @@ pub struct Backlog<T> {
     /// The group that is being sent.
     current: Option<Instant>,
     /// The longest wait that was given up since the queue was last empty.
-    patience: Duration,
+    caller_timeout: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +50,7 @@ impl<T> Default for Backlog<T> {
             requests: BTreeMap::new(),
             last_number: 0,
             current: None,
-            patience: Duration::ZERO,
+            caller_timeout: Duration::ZERO,
         }
     }
 }
@@ -66,7 +66,7 @@ impl<T> Backlog<T> {
 
     pub fn push(&mut self, request: T, now: Instant) -> Place {
         if self.is_empty() {
-            self.patience = Duration::ZERO;
+            self.caller_timeout = Duration::ZERO;
         }
         self.last_number += 1;
         let place = Place {
@@ -79,7 +79,7 @@ impl<T> Backlog<T> {
 
     /// Records that a caller has left before its reply. Returns its request, unless that was sent.
     pub fn give_up(&mut self, place: Place, now: Instant) -> Option<T> {
-        self.patience = self.patience.max(place.age(now));
+        self.caller_timeout = self.caller_timeout.max(place.age(now));
         self.requests.remove(&place)
     }
 
@@ -96,11 +96,11 @@ impl<T> Backlog<T> {
 
     fn choose(&self, round_trip: Duration, now: Instant) -> Option<Place> {
         let oldest = *self.requests.keys().next()?;
-        if now - oldest.group >= MAX_PASSED_OVER.min(2 * self.patience) {
+        if now - oldest.group >= MAX_PASSED_OVER.min(2 * self.caller_timeout) {
             return Some(oldest);
         }
         tracing::trace!("passing over the lookups that are about to give up");
-        let in_time = now + round_trip - self.patience / 2;
+        let in_time = now + round_trip - self.caller_timeout / 2;
         self.first_since(in_time.min(self.newest_group()?))
     }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_request_does_not_interrupt_a_page() {
+    fn newer_request_does_not_interrupt_a_batch() {
         let (mut backlog, start) = (Backlog::default(), Instant::now());
         let impatient = backlog.push("impatient", start);
         for key in ["a", "b"] {

@@ -1,14 +1,14 @@
 //! How many requests may be in flight to one server. A state machine without I/O.
 //!
 //! As in TCP Vegas, the signal is delay. A reply is *late* if it took clearly longer than the shortest
-//! recent round trip plus the [noise](super::noise), which means that requests queue on the server.
+//! recent round trip plus the [jitter](super::jitter), which means that requests queue on the server.
 //!
 //! | Event | The limit |
 //! |---|---|
-//! | A prompt reply, while requests wait in the client | Grows, at most to double in a round trip |
+//! | A prompt reply, while requests wait in the client | Grows, at most to double in a round trip, as in slow start |
 //! | A prompt reply, while only releases wait | The same, up to four times what was in use |
 //! | A prompt reply, while none wait | Falls to twice what was in use |
-//! | A late reply | Falls to a third of what would have been prompt, once per round trip |
+//! | A late reply | Falls to a third of what would have been prompt, once per round trip (multiplicative decrease) |
 //! | A failure, or a pause without requests | Falls to its minimum |
 //!
 //! Only *recent* round trips count, so that a server which has become slow or distant is soon used in
@@ -16,15 +16,15 @@
 //! limits together and deeply, so the queue keeps draining.
 //!
 //! Growth takes round trips, which a caller would notice on a distant server. So callers may also send
-//! a *burst*, which is enough to keep an idle server busy, unless a reply was late recently. Background
-//! work may not, because a whole fleet starts it at the same moment. If distant callers do so too, the
-//! server has to work off one burst from each.
+//! a *burst*, like TCP's initial window, unless a reply was late recently. It is enough to keep an idle
+//! server busy. Background work may not, because a whole fleet starts it at the same moment. If distant
+//! callers do so too, the server has to work off one burst from each.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::noise::{Noise, is_jump};
+use super::jitter::{Jitter, is_spike};
 
 /// The default minimum, and the lowest that can be set.
 pub const MIN_WINDOW: u32 = 2;
@@ -43,31 +43,31 @@ const SLACK_FOR_RELEASES: f64 = 4.0;
 /// Releases may take this share of the limit.
 const SPARE_SHARE: f64 = 0.5;
 
-/// A reply is useless once its caller has left, whatever delayed it. So while callers give up, noise
-/// excuses no delay beyond this share of their patience.
-const SHARE_OF_PATIENCE: f64 = 1.0 / 6.0;
+/// A reply is useless once its caller has left, whatever delayed it. So while callers time out, the
+/// allowance for jitter is limited to this share of their timeout.
+const SHARE_OF_TIMEOUT: f64 = 1.0 / 6.0;
 
-/// A reply is late if it exceeds the shortest recent round trip by this, plus a share of the distance.
+/// A reply is late if it exceeds the shortest recent round trip by this, plus a share of the base one.
 const QUEUE_ALLOWANCE: Duration = Duration::from_millis(50);
-const SHARE_OF_DISTANCE: f64 = 0.5;
+const SHARE_OF_BASE: f64 = 0.5;
 
 /// A round trip is recent for one or two epochs. On a slow server, an epoch is several round trips.
 const MIN_EPOCH: Duration = Duration::from_secs(1);
 const ROUND_TRIPS_PER_EPOCH: u32 = 4;
 
-/// The *baseline* is the shortest round trip of these longer epochs, and so outlasts a standing queue.
-const BASELINE_EPOCH: Duration = Duration::from_secs(30);
+/// The long-term minimum covers these longer epochs, and so outlasts a standing queue.
+const LONG_TERM_EPOCH: Duration = Duration::from_secs(30);
 
 /// A burst is this many requests, plus what a fast server executes within a round trip.
 const MIN_BURST: f64 = 32.0;
 const FAST_REQUEST: Duration = Duration::from_micros(25);
-const MAX_DISTANCE: Duration = Duration::from_millis(100);
+const MAX_BASE_ROUND_TRIP: Duration = Duration::from_millis(100);
 
-/// The distance is the shortest round trip, less this multiple of its difference from the next.
-const JITTER_PENALTY: u32 = 4;
+/// The base round trip is the shortest one, less this multiple of its difference from the next.
+const VARIATION_PENALTY: u32 = 4;
 
-/// A limit is evidence of this much distance for each of its requests.
-const DISTANCE_PER_REQUEST: Duration = FAST_REQUEST.saturating_mul(2);
+/// Each request of a limit that a server sustains is evidence of this much propagation delay.
+const DELAY_PER_REQUEST: Duration = FAST_REQUEST.saturating_mul(2);
 
 /// There are no bursts for this long after a late reply or a failure.
 const BURST_PAUSE: Duration = Duration::from_secs(2);
@@ -84,9 +84,9 @@ pub struct Limit {
     is_behind: bool,
     /// The latest reply, or request with no other in flight.
     active_at: Instant,
-    noise: Noise,
-    /// The most noise that the callers can afford.
-    affordable_noise: Duration,
+    jitter: Jitter,
+    /// The largest allowance for jitter that still fits the callers' timeouts.
+    max_jitter: Duration,
 }
 
 /// Requests that were sent together, and count until their reply.
@@ -103,13 +103,13 @@ pub struct Sent {
 struct RoundTrips {
     latest: Duration,
     latest_at: Instant,
-    recent: Shortest,
-    baseline: Shortest,
+    recent: WindowedMin,
+    long_term: WindowedMin,
 }
 
 /// The shortest round trip of two epochs.
 #[derive(Clone, Copy)]
-struct Shortest {
+struct WindowedMin {
     in_epoch: Duration,
     in_previous_epoch: Duration,
     epoch_start: Instant,
@@ -135,8 +135,8 @@ impl Limit {
             cut_at: None,
             is_behind: false,
             active_at: now,
-            noise: Noise::new(now),
-            affordable_noise: Duration::MAX,
+            jitter: Jitter::new(now),
+            max_jitter: Duration::MAX,
         }
     }
 
@@ -152,11 +152,11 @@ impl Limit {
         f64::from(self.in_flight + 1) <= self.limit
     }
 
-    /// Returns whether a request that nobody waits for would delay no other. While the server is busy,
-    /// that holds only for one request after a silence, which finds out whether it still is.
+    /// Returns whether a request without a caller would delay no other. While the server is busy,
+    /// that holds only for one request after an idle period, which finds out whether it still is.
     pub fn has_spare_room(&self, now: Instant) -> bool {
         if let Some(trips) = &self.round_trips
-            && trips.latest > trips.baseline.get() + allowance(trips.baseline.get())
+            && trips.latest > trips.long_term.get() + allowance(trips.long_term.get())
         {
             return self.in_flight == 0 && now - trips.latest_at > self.late_after();
         }
@@ -210,12 +210,12 @@ impl Limit {
         let round_trips = self.round_trips.get_or_insert(RoundTrips::new(round_trip, now));
         round_trips.record(round_trip, now);
         let shortest = round_trips.recent.get();
-        self.noise.forget_old_jumps(now);
+        self.jitter.forget_old_spikes(now);
         if self.cut_at.is_some_and(|at| sent.at < at) {
             return;
         }
         let (late_after, in_use) = (self.late_after(), f64::from(sent.in_flight));
-        self.measure_noise(sent, round_trip);
+        self.measure_jitter(sent, round_trip);
         self.is_behind &= matches!(demand, Demand::Backlog);
         let limit = match demand {
             _ if round_trip > late_after => {
@@ -235,69 +235,68 @@ impl Limit {
         self.limit = limit.clamp(self.minimum, MAX_WINDOW.into());
     }
 
-    /// Records after how long slow replies are making callers give up, if they are.
-    pub fn set_patience(&mut self, patience: Option<Duration>) {
-        let affordable =
-            |it: Duration| it.mul_f64(SHARE_OF_PATIENCE).saturating_sub(QUEUE_ALLOWANCE);
-        self.affordable_noise = patience.map_or(Duration::MAX, affordable);
+    /// Records the callers' timeout if slow replies are making them reach it, and otherwise `None`.
+    pub fn set_caller_timeout(&mut self, timeout: Option<Duration>) {
+        let fitting = |it: Duration| it.mul_f64(SHARE_OF_TIMEOUT).saturating_sub(QUEUE_ALLOWANCE);
+        self.max_jitter = timeout.map_or(Duration::MAX, fitting);
     }
 
     fn are_bursts_paused(&self, time: Instant) -> bool {
         self.is_behind || self.cut_at.is_some_and(|at| time - at < BURST_PAUSE)
     }
 
-    /// The bursts of a fleet cause jumps too. So while they are allowed, a jump counts only if the noise
+    /// The bursts of a fleet cause spikes too. So while they are allowed, a spike counts only if the jitter
     /// already explains it.
-    fn measure_noise(&mut self, sent: Sent, round_trip: Duration) {
+    fn measure_jitter(&mut self, sent: Sent, round_trip: Duration) {
         let late_after = self.late_after();
         if sent.previous_round_trip <= late_after
-            && round_trip > self.late_without_noise()
-            && is_jump(sent.previous_round_trip, round_trip)
+            && round_trip > self.late_without_jitter()
+            && is_spike(sent.previous_round_trip, round_trip)
             && (round_trip <= late_after || self.are_bursts_paused(sent.at))
         {
-            self.noise.record_jump(round_trip);
+            self.jitter.record_spike(round_trip);
         }
     }
 
     fn burst(&self) -> f64 {
-        MIN_BURST + self.distance().div_duration_f64(FAST_REQUEST)
+        MIN_BURST + self.base_round_trip().div_duration_f64(FAST_REQUEST)
     }
 
-    /// To a new client, a busy server looks distant. But only distance gives the same delay twice.
-    fn distance(&self) -> Duration {
+    /// To a new client, a busy server looks distant. But only propagation delay repeats exactly.
+    fn base_round_trip(&self) -> Duration {
         match self.shortest_ever {
             [_, Duration::MAX] => Duration::ZERO,
-            [first, second] => {
-                first.min(MAX_DISTANCE).saturating_sub(JITTER_PENALTY * (second - first))
-            }
+            [first, second] => first
+                .min(MAX_BASE_ROUND_TRIP)
+                .saturating_sub(VARIATION_PENALTY * (second - first)),
         }
     }
 
     fn late_after(&self) -> Duration {
-        self.late_without_noise() + self.noise.get().min(self.affordable_noise)
+        self.late_without_jitter() + self.jitter.get().min(self.max_jitter)
     }
 
-    fn late_without_noise(&self) -> Duration {
+    fn late_without_jitter(&self) -> Duration {
         let Some(RoundTrips {
-            recent, baseline, ..
+            recent, long_term, ..
         }) = &self.round_trips
         else {
             return QUEUE_ALLOWANCE;
         };
         // The allowance must not grow with a standing queue, or each queue would allow a longer one. But
-        // a limit becomes large only if the delay is steady, which shows a new distance.
-        let distance = recent.get().min(DISTANCE_PER_REQUEST.mul_f64(self.limit));
-        recent.get() + allowance(distance.max(baseline.get()))
+        // a limit becomes large only if the delay is steady, which shows a new base round trip.
+        let base = recent.get().min(DELAY_PER_REQUEST.mul_f64(self.limit));
+        recent.get() + allowance(base.max(long_term.get()))
     }
 }
 
-fn allowance(distance: Duration) -> Duration {
-    QUEUE_ALLOWANCE + distance.mul_f64(SHARE_OF_DISTANCE)
+fn allowance(base: Duration) -> Duration {
+    QUEUE_ALLOWANCE + base.mul_f64(SHARE_OF_BASE)
 }
 
 impl RoundTrips {
     fn new(first: Duration, now: Instant) -> Self {
-        let shortest = Shortest {
+        let shortest = WindowedMin {
             in_epoch: first,
             in_previous_epoch: first,
             epoch_start: now,
@@ -306,7 +305,7 @@ impl RoundTrips {
             latest: first,
             latest_at: now,
             recent: shortest,
-            baseline: shortest,
+            long_term: shortest,
         }
     }
 
@@ -314,11 +313,11 @@ impl RoundTrips {
         (self.latest, self.latest_at) = (round_trip, now);
         let epoch = MIN_EPOCH.max(ROUND_TRIPS_PER_EPOCH * self.recent.get());
         self.recent.record(round_trip, epoch, now);
-        self.baseline.record(round_trip, BASELINE_EPOCH, now);
+        self.long_term.record(round_trip, LONG_TERM_EPOCH, now);
     }
 }
 
-impl Shortest {
+impl WindowedMin {
     fn record(&mut self, round_trip: Duration, epoch: Duration, now: Instant) {
         if now - self.epoch_start >= epoch {
             self.in_previous_epoch = self.in_epoch;

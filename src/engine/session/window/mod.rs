@@ -3,7 +3,7 @@
 //! One event can touch every entry of every client. If all those requests were sent at once, the
 //! renewals of unrelated locks would queue behind them on the server. So they wait in the client, where
 //! giving up is free. [`limit`] decides how many are in flight, and [`backlog`] which goes next. The limit
-//! allows for [`noise`], as far as the callers' [`patience`] does.
+//! allows for [`jitter`], as far as that fits the callers' [`timeouts`].
 //!
 //! | Waits for the window | Does not |
 //! |---|---|
@@ -18,9 +18,9 @@
 //! * In an outage, the waiting requests fail with those in flight, rather than a few per timeout.
 
 mod backlog;
+mod jitter;
 mod limit;
-mod noise;
-mod patience;
+mod timeouts;
 
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use self::backlog::{Backlog, Place};
 use self::limit::{Demand, Limit, Sent};
 pub use self::limit::{MAX_WINDOW, MIN_WINDOW};
-use self::patience::Patience;
+use self::timeouts::CallerTimeouts;
 use super::Session;
 use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime::enter_durable_timers;
@@ -51,7 +51,7 @@ pub enum Priority {
     Caller,
     /// Work without a caller that must not wait for a quiet server, such as renewals.
     Background,
-    /// Nobody waits for it, so it is sent only while the window and the server have room to spare.
+    /// No caller waits for it, so it is sent only while the window and the server have room to spare.
     Release,
 }
 
@@ -82,7 +82,7 @@ struct State {
     turn: usize,
     is_release_due: bool,
     replied_at: Option<Instant>,
-    patience: Patience,
+    timeouts: CallerTimeouts,
     monitor: WindowMonitor,
 }
 
@@ -173,7 +173,7 @@ impl Session {
                 turn: 0,
                 is_release_due: true,
                 replied_at: None,
-                patience: Patience::default(),
+                timeouts: CallerTimeouts::default(),
                 monitor: WindowMonitor::new(Instant::now()),
             }),
         });
@@ -243,10 +243,10 @@ impl Window {
 impl State {
     fn push(&mut self, priority: Priority, job: Job, now: Instant) -> Place {
         if self.limit.is_unused() && !self.has_backlog() {
-            self.patience = Patience::default();
+            self.timeouts = CallerTimeouts::default();
         }
         if matches!(priority, Priority::Holder | Priority::Caller) {
-            self.patience.on_request();
+            self.timeouts.on_request();
         }
         self.backlogs[priority as usize].push(job, now)
     }
@@ -254,7 +254,7 @@ impl State {
     fn give_up(&mut self, priority: Priority, place: Place, now: Instant) -> Option<Job> {
         let unsent = self.backlogs[priority as usize].give_up(place, now);
         let round_trip = unsent.is_none().then(|| self.limit.latest_round_trip());
-        self.patience.on_give_up(place.age(now), round_trip);
+        self.timeouts.on_give_up(place.age(now), round_trip);
         unsent
     }
 
@@ -313,7 +313,7 @@ impl State {
         } else {
             Demand::Releases
         };
-        self.limit.set_patience(self.patience.exceeded());
+        self.limit.set_caller_timeout(self.timeouts.typical_timeout());
         self.limit.on_reply(sent, demand, now);
         self.replied_at = Some(now);
         Vec::new()

@@ -85,7 +85,7 @@ impl Scenario {
             (low, pauses),
         ];
         let (demand, delay) = blocks[(seed / 30 % 6) as usize];
-        // Only a near server has noise that clients can measure.
+        // Only a near server has jitter that clients can measure.
         let round_trip = match delay {
             Delay::Even => round_trip,
             _ => round_trip.min(20 * MILLI),
@@ -142,7 +142,7 @@ impl Scenario {
     }
 
     /// Returns the time from the disturbance to the steady state: three times what the server needs
-    /// for the necessary requests, and an allowance for timeouts, retries and measuring noise.
+    /// for the necessary requests, and an allowance for timeouts, retries and measuring jitter.
     pub fn recovery_bound(&self) -> Duration {
         let requests_per_entry = match self.disturbance {
             // The old hold is released as well.

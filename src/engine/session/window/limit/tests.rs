@@ -10,7 +10,7 @@ const SERVICE_TIME: Duration = Duration::from_micros(100);
 struct Fleet {
     clients: Vec<Limit>,
     in_flight: VecDeque<InFlight>,
-    distance: Duration,
+    base_round_trip: Duration,
     now: Instant,
     busy_until: Instant,
 }
@@ -28,12 +28,12 @@ struct Figures {
 }
 
 impl Fleet {
-    fn new(size: usize, distance: Duration) -> Self {
+    fn new(size: usize, base_round_trip: Duration) -> Self {
         let now = Instant::now();
         let mut fleet = Self {
             clients: Vec::new(),
             in_flight: VecDeque::new(),
-            distance,
+            base_round_trip,
             now,
             busy_until: now,
         };
@@ -52,7 +52,7 @@ impl Fleet {
             self.in_flight.push_back(InFlight {
                 client,
                 sent: self.clients[client].on_send(1, self.now),
-                reply_at: self.busy_until + self.distance,
+                reply_at: self.busy_until + self.base_round_trip,
             });
         }
     }
@@ -87,8 +87,8 @@ fn assert_busy_with_a_short_queue(figures: Figures) {
 #[test]
 fn any_fleet_keeps_the_server_busy_and_its_queue_short() {
     for size in [1, 10, 50, 500] {
-        for distance in [MILLI, 100 * MILLI] {
-            assert_busy_with_a_short_queue(Fleet::new(size, distance).run(60 * SECOND));
+        for base_round_trip in [MILLI, 100 * MILLI] {
+            assert_busy_with_a_short_queue(Fleet::new(size, base_round_trip).run(60 * SECOND));
         }
     }
 }
@@ -119,7 +119,7 @@ fn uneven_delay_is_not_taken_for_distance() {
 fn server_that_becomes_distant_is_used_in_full_again() {
     let mut fleet = Fleet::new(1, MILLI);
     fleet.run(SECOND);
-    fleet.distance = 200 * MILLI;
+    fleet.base_round_trip = 200 * MILLI;
     fleet.run(6 * SECOND);
     assert_busy_with_a_short_queue(fleet.run(10 * SECOND));
 }
@@ -173,7 +173,7 @@ fn busy_server_has_no_spare_room() {
 fn server_that_becomes_distant_has_spare_room_again() {
     let (mut limit, mut now) = after_replies([1, 1]);
     for _ in 0..3 {
-        let sent = limit.on_send(1, now + BASELINE_EPOCH);
+        let sent = limit.on_send(1, now + LONG_TERM_EPOCH);
         now = sent.at + 100 * MILLI;
         limit.on_reply(sent, Demand::Releases, now);
     }
@@ -211,35 +211,39 @@ fn exchange(limit: &mut Limit, now: &mut Instant, round_trips: &[u32]) {
     }
 }
 
-fn noise_after(round_trips: &[u32]) -> Duration {
+fn jitter_after(round_trips: &[u32]) -> Duration {
     let (mut limit, mut now) = after_replies([1, 1]);
     exchange(&mut limit, &mut now, round_trips);
-    limit.noise.get()
+    limit.jitter.get()
 }
 
 #[test]
-fn repeated_jumps_are_noise() {
-    assert_eq!(noise_after(&[100, 1, 200, 1, 100]), 300 * MILLI);
-    assert_eq!(noise_after(&[100, 1, 900, 1, 100]), SECOND);
-    assert_eq!(noise_after(&[1, 1500].repeat(10)), Duration::ZERO, "stalls");
-}
-
-#[test]
-fn queue_of_a_fleet_is_not_noise() {
-    let growing = [1, 2, 5, 12, 30, 70, 160].repeat(10);
-    assert_eq!(noise_after(&growing), Duration::ZERO);
-    let onset = [60, 200, 700, 300, 10, 400];
-    assert_eq!(noise_after(&onset), Duration::ZERO);
-    let bursts = [[1; 3000].as_slice(), &[400]].concat().repeat(4);
-    assert_eq!(noise_after(&bursts), Duration::ZERO);
-}
-
-#[test]
-fn noise_lasts_as_long_as_it_recurs() {
-    let pauses = [1, 200].repeat(500);
-    assert_eq!(noise_after(&pauses), 300 * MILLI);
+fn repeated_spikes_are_jitter() {
+    assert_eq!(jitter_after(&[100, 1, 200, 1, 100]), 300 * MILLI);
+    assert_eq!(jitter_after(&[100, 1, 900, 1, 100]), SECOND);
     assert_eq!(
-        noise_after(&[pauses, vec![10; 3100]].concat()),
+        jitter_after(&[1, 1500].repeat(10)),
+        Duration::ZERO,
+        "stalls"
+    );
+}
+
+#[test]
+fn queue_of_a_fleet_is_not_jitter() {
+    let growing = [1, 2, 5, 12, 30, 70, 160].repeat(10);
+    assert_eq!(jitter_after(&growing), Duration::ZERO);
+    let onset = [60, 200, 700, 300, 10, 400];
+    assert_eq!(jitter_after(&onset), Duration::ZERO);
+    let bursts = [[1; 3000].as_slice(), &[400]].concat().repeat(4);
+    assert_eq!(jitter_after(&bursts), Duration::ZERO);
+}
+
+#[test]
+fn jitter_lasts_as_long_as_it_recurs() {
+    let pauses = [1, 200].repeat(500);
+    assert_eq!(jitter_after(&pauses), 300 * MILLI);
+    assert_eq!(
+        jitter_after(&[pauses, vec![10; 3100]].concat()),
         Duration::ZERO
     );
 }

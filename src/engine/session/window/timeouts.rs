@@ -1,4 +1,4 @@
-//! Whether slow replies are making the callers of a window give up, and after how long.
+//! Whether slow replies are making the callers of a window time out, and after how long.
 //!
 //! Callers also leave for reasons that a shorter queue on the server would not remove:
 //!
@@ -14,19 +14,19 @@ const TYPICAL: u64 = 4;
 /// A reply is too slow if a round trip takes at least this share of the wait that its caller gave up.
 const TOO_SLOW: f64 = 0.5;
 
-/// This many such replies prove nothing, since one page can have them all.
+/// This many such replies prove nothing, since one batch can have them all.
 const TOLERATED: u64 = 32;
 
 /// Covers the requests since the window was last idle.
 #[derive(Default)]
-pub struct Patience {
+pub struct CallerTimeouts {
     requests: u64,
     given_up: u64,
     slow_replies: u64,
     longest_wait: Duration,
 }
 
-impl Patience {
+impl CallerTimeouts {
     pub fn on_request(&mut self) {
         self.requests += 1;
     }
@@ -39,7 +39,7 @@ impl Patience {
     }
 
     /// Returns the longest wait that was given up, if replies are too slow for typical callers.
-    pub fn exceeded(&self) -> Option<Duration> {
+    pub fn typical_timeout(&self) -> Option<Duration> {
         let is_typical = TYPICAL * self.given_up > self.requests;
         (is_typical && self.slow_replies > TOLERATED).then_some(self.longest_wait)
     }
@@ -52,22 +52,22 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Returns the verdict after `given_up` of 200 requests were given up after a second.
-    fn exceeded(given_up: u32, round_trip: Option<Duration>) -> Option<Duration> {
-        let mut patience = Patience::default();
-        (0..200).for_each(|_| patience.on_request());
-        (0..given_up).for_each(|_| patience.on_give_up(SECOND, round_trip));
-        patience.exceeded()
+    fn typical_timeout(given_up: u32, round_trip: Option<Duration>) -> Option<Duration> {
+        let mut timeouts = CallerTimeouts::default();
+        (0..200).for_each(|_| timeouts.on_request());
+        (0..given_up).for_each(|_| timeouts.on_give_up(SECOND, round_trip));
+        timeouts.typical_timeout()
     }
 
     #[test]
     fn slow_replies_count_only_if_many_callers_give_up() {
-        assert_eq!(exceeded(100, Some(SECOND)), Some(SECOND));
-        assert_eq!(exceeded(40, Some(SECOND)), None);
+        assert_eq!(typical_timeout(100, Some(SECOND)), Some(SECOND));
+        assert_eq!(typical_timeout(40, Some(SECOND)), None);
     }
 
     #[test]
     fn timeouts_in_the_backlog_do_not_count() {
-        assert_eq!(exceeded(200, None), None);
-        assert_eq!(exceeded(200, Some(SECOND / 3)), None);
+        assert_eq!(typical_timeout(200, None), None);
+        assert_eq!(typical_timeout(200, Some(SECOND / 3)), None);
     }
 }
