@@ -48,7 +48,7 @@ pub use acquire::{Acquire, LockOptions};
 pub use cache::ended::EndedEntries;
 pub use cache::generation::{Generation, Generations};
 pub use cache::read::{CachedRead, is_unbroken};
-pub use cache::signal::{Signal, Signals, answer_writers};
+pub use cache::signal::{Signal, Signals, send_heartbeats};
 pub use cache::timing as cache_timing;
 pub use cache::volume::{CacheLease, Covered, CoveredRead, Volumes};
 pub use lease::owned::OwnedTicket;
@@ -68,7 +68,7 @@ pub use session::retry::RETRY_DELAY;
 pub use session::shutdown::exit::release_unused;
 pub use session::shutdown::lifecycle::UncancellableWork;
 pub use session::standby::OpenStandby;
-pub use session::ticket::{Standing, Ticket};
+pub use session::ticket::{Ticket, Validity};
 pub use session::window::{MAX_WINDOW, MIN_WINDOW, Priority};
 pub use session::{Session, SessionConfig};
 

@@ -148,7 +148,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns whether the client has used most of the room that the backend has for its tickets.
     /// Caches then stop growing, which leaves the rest to locks.
-    fn is_crowded(&self) -> bool {
+    fn is_near_quota(&self) -> bool {
         false
     }
 

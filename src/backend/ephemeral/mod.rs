@@ -140,8 +140,8 @@ impl Backend for EphemeralBackend {
         !self.coordinator.is_connected()
     }
 
-    fn is_crowded(&self) -> bool {
-        self.operations.registry.is_crowded()
+    fn is_near_quota(&self) -> bool {
+        self.operations.registry.is_near_quota()
     }
 
     fn close(&self) {

@@ -141,7 +141,7 @@ impl Registry {
         Some(self.by_ticket.lock_unpoisoned().get(ticket)?.state)
     }
 
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_near_quota(&self) -> bool {
         self.path_budget.available_permits() < self.reserved_bytes
     }
 

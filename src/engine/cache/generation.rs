@@ -21,7 +21,7 @@ use super::volume::{CacheLease, Covered, CoveredRead, Volumes};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::renewal::renew;
-use crate::engine::session::ticket::{Standing, Ticket};
+use crate::engine::session::ticket::{Ticket, Validity};
 use crate::engine::session::window::Priority;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::{Cause, Kind, TicketTags, generation};
@@ -186,7 +186,7 @@ impl Slot {
         if let Some(has_ended) = self.denial.clone() {
             return Some(Generation::Denied { has_ended });
         }
-        let is_valid = self.hold.as_ref()?.ticket.standing() == Standing::Valid;
+        let is_valid = self.hold.as_ref()?.ticket.validity() == Validity::Valid;
         self.generation().filter(|_| is_valid)
     }
 
@@ -281,10 +281,10 @@ impl Refresh {
         let Some(ticket) = &self.previous else {
             return false;
         };
-        if ticket.standing() == Standing::Unconfirmed {
+        if ticket.validity() == Validity::Unconfirmed {
             renew(self.session.clone(), vec![ticket.clone()]).await;
         }
-        ticket.standing() == Standing::Valid
+        ticket.validity() == Validity::Valid
     }
 
     async fn acquire(&self) -> Refreshed {

@@ -14,7 +14,7 @@
 //! | State | Event | Next state |
 //! |---|---|---|
 //! | Loading | The load returns a value | Valid. If a writer waits by then, the callers get the value, and the hold is released |
-//! | Loading | A writer waits | Loading. The load [answers](signal::answer_writers) the writer for its first 5 s |
+//! | Loading | A writer waits | Loading. The load sends the writer [heartbeats](signal::send_heartbeats) for its first 5 s |
 //! | Loading | A writer first waited [`timing::load_limit`] ago, a client lease by default, even if it has left since | Gone. **The load is cancelled** with `TimedOut` |
 //! | Loading | The volume lease ends | Loading, after a pause for a new hold. If the old one is gone, a writer waits, or the backend stays away for a client lease, **the load is cancelled** with `Lost` |
 //! | Loading | The hold itself expires, or the backend forgets it | Gone. **The load is cancelled** with `Lost` |
@@ -50,7 +50,7 @@
 //! | [`ended`] | Tells a cache which values it can free |
 //! | [`signal`] | Messages through a lock's queue |
 //! | [`writer`] | What a client's writers do about caches, with the two modules below |
-//! | [`blocked`] | Steps aside for a silent cache, and revokes the holds of one that has crashed |
+//! | [`blocked`] | Steps aside for an unresponsive cache, and revokes the holds of one that has crashed |
 //! | [`failover`] | Repeats the invalidations that a former primary may not have passed on |
 
 mod blocked;

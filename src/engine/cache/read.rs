@@ -12,7 +12,7 @@ use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::release::deferred::defer;
 use crate::engine::session::renewal::{apply_renewal, confirm};
-use crate::engine::session::ticket::{Standing, Ticket};
+use crate::engine::session::ticket::{Ticket, Validity};
 use crate::engine::session::window::Priority;
 use crate::error::LockError;
 use crate::protocol::{BackendError, Feature, Operation, Reply};
@@ -58,7 +58,7 @@ impl CachedRead {
     pub fn revalidate(&self, priority: Priority) -> BoxFuture<'static, Result<(), LockError>> {
         let (session, ticket) = (self.session.clone(), self.ticket.clone());
         Box::pin(async move {
-            while ticket.standing() == Standing::Unconfirmed {
+            while ticket.validity() == Validity::Unconfirmed {
                 let lock = &*ticket.request.lock;
                 tracing::trace!(lock, "a cached value is revalidated after a disconnect");
                 session.with_retry_in_window(|| confirm(&session, &ticket, priority)).await?;

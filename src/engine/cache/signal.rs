@@ -12,7 +12,7 @@ use super::timing::{POLL_INTERVAL, default_lease};
 use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
-use crate::protocol::signal::ANSWER;
+use crate::protocol::signal::HEARTBEAT;
 use crate::protocol::{Feature, Kind, TicketInfo, TicketTags};
 use crate::runtime::join_all;
 
@@ -75,26 +75,26 @@ impl<'a> Signals<'a> {
     }
 }
 
-/// Answers the writers that wait for `hold`, until the future is dropped or no longer polled.
+/// Tells the writers that wait for `hold` that its load is alive, until the future is dropped or no longer polled.
 ///
-/// One answer would not do, because the process can die after it.
-pub async fn answer_writers(session: &Arc<Session>, hold: &Ticket) {
+/// One heartbeat would not do, because the process can die after it.
+pub async fn send_heartbeats(session: &Arc<Session>, hold: &Ticket) {
     hold.wanted().await;
-    // Most loads end before a writer would miss their answer.
+    // Most loads end before a writer would miss their heartbeat.
     sleep(POLL_INTERVAL / 4).await;
-    let (mut signals, label) = (Signals::new(session), Arc::<str>::from(ANSWER));
+    let (mut signals, label) = (Signals::new(session), Arc::<str>::from(HEARTBEAT));
     loop {
         let next = Instant::now() + POLL_INTERVAL;
-        let answer = Signal {
+        let heartbeat = Signal {
             lock: hold.request.lock.clone(),
             kind: Kind::Read,
             label: label.clone(),
         };
-        signals.replace(vec![answer]).await;
+        signals.replace(vec![heartbeat]).await;
         signals.keep_until(next).await;
     }
 }
 
-pub(super) fn is_answer(ticket: &TicketInfo) -> bool {
-    ticket.label.as_deref() == Some(ANSWER)
+pub(super) fn is_heartbeat(ticket: &TicketInfo) -> bool {
+    ticket.label.as_deref() == Some(HEARTBEAT)
 }

@@ -26,7 +26,7 @@ pub const REFUSAL_TIME: Duration = Duration::from_secs(1);
 /// How long a blocked writer waits before it first lists the holders. A live cache releases sooner.
 pub const FIRST_CHECK: Duration = Duration::from_millis(20);
 
-/// How often a blocked writer lists the holders, and how often a load answers it.
+/// How often a blocked writer lists the holders, and how often a load sends it a heartbeat.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The same for a waiter that cannot step aside, and only has a crashed reader's holds to revoke.
@@ -36,11 +36,11 @@ pub const REVOKE_INTERVAL: Duration = Duration::from_secs(1);
 /// and admitted new readers.
 pub const MAX_REVOKE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A writer steps aside for a cache that has neither released nor answered for this long. A live
-/// cache can need a round trip and a half, so this allows for one that is 300 ms away.
-pub const SILENCE: Duration = Duration::from_millis(550);
+/// A writer steps aside for a cache that has neither released nor sent a heartbeat for this long. A
+/// live cache can need a round trip and a half, so this allows for one that is 300 ms away.
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(550);
 
-/// A load answers writers until it has run for this long. After that it may be hung.
+/// A load sends heartbeats until it has run for this long. After that it may be hung.
 pub const SLOW_LOAD: Duration = Duration::from_secs(5);
 
 /// A writer that is aside queues again after this long, in case the holder has missed its message.
@@ -51,7 +51,7 @@ pub const REMINDER_INTERVAL: Duration = LEASE.saturating_add(REVOKE_INTERVAL);
 /// writer is aside, and would otherwise return to find the next hung load.
 pub const WRITER_HEAD_START: Duration = Duration::from_secs(1);
 
-/// How often a running load is looked at, by its followers and on behalf of writers.
+/// How often a running load is checked, by its followers and on behalf of writers.
 pub const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A lookup that is not polled for this long after a wakeup no longer leads the others.
@@ -107,15 +107,15 @@ const _: () = {
         duration.as_millis()
     }
     assert!(
-        ms(SILENCE) + 2 * ms(POLL_INTERVAL) < 1000,
-        "a reader that dies just after an answer must delay lookups for under a second"
+        ms(HEARTBEAT_TIMEOUT) + 2 * ms(POLL_INTERVAL) < 1000,
+        "a reader that dies just after a heartbeat must delay lookups for under a second"
     );
     assert!(
         ms(LEASE) + ms(REVOKE_INTERVAL) < 8000,
         "a crashed reader must delay a write for under 8 s"
     );
     assert!(
-        ms(SLOW_LOAD) + ms(SILENCE) + 2 * ms(POLL_INTERVAL) < 6000,
+        ms(SLOW_LOAD) + ms(HEARTBEAT_TIMEOUT) + 2 * ms(POLL_INTERVAL) < 6000,
         "a hung load must delay the lookups of other processes for under 6 s"
     );
     assert!(

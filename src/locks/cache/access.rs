@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use super::flight::{FlightLeader, Loaded};
 use super::miss::Miss;
 use super::read_lock::{Protection, priority};
-use crate::engine::Standing;
+use crate::engine::Validity;
 use crate::error::LockError;
 
 /// What a leader has before it loads.
@@ -37,7 +37,7 @@ impl<T> Miss<'_, T> {
     /// Like [`access`](Self::access), but returns `None` instead of queueing or failing.
     pub async fn try_access(&self, leader: &FlightLeader<T>) -> Option<Access<T>> {
         let status = || self.core.store.find(self.key, |entry| Some(self.options.status(entry)));
-        while status() == Some(Standing::Unconfirmed) {
+        while status() == Some(Validity::Unconfirmed) {
             self.core
                 .store
                 .find(self.key, |entry| Some(entry.read.confirm(priority())))?
@@ -54,7 +54,7 @@ impl<T> Miss<'_, T> {
     /// Returns the renewal that an entry needs after a disconnect.
     fn renewal(&self) -> Option<BoxFuture<'static, Result<(), LockError>>> {
         self.core.store.find(self.key, |entry| {
-            (self.options.status(entry) == Standing::Unconfirmed)
+            (self.options.status(entry) == Validity::Unconfirmed)
                 .then(|| entry.read.revalidate(priority()))
         })
     }
@@ -62,9 +62,9 @@ impl<T> Miss<'_, T> {
     fn cached_value(&self, leader: &FlightLeader<T>) -> Option<Arc<T>> {
         let value = leader.close_if(|| self.core.valid_value(self.options, self.key));
         if value.is_none() {
-            // A crowded backend has no room for an old hold beside each new one.
-            match self.entry.session().backend.is_crowded() {
-                true => self.core.remove_if(self.options, self.key, Standing::Invalid),
+            // A backend near its quota has no room for an old hold beside each new one.
+            match self.entry.session().backend.is_near_quota() {
+                true => self.core.remove_if(self.options, self.key, Validity::Invalid),
                 false => self.core.remove_invalid(self.key),
             }
         }
@@ -75,7 +75,7 @@ impl<T> Miss<'_, T> {
     async fn reuse_or_load(&self, leader: &FlightLeader<T>, protection: Protection) -> Access<T> {
         let lapsed = self.core.store.find(self.key, |entry| {
             let generation = protection.generation.as_ref()?;
-            let is_candidate = self.options.status(entry) == Standing::Lapsed
+            let is_candidate = self.options.status(entry) == Validity::Lapsed
                 && generation.is_same_as(&entry.generation);
             let is_unbroken = || entry.read.is_unbroken();
             is_candidate.then(|| (entry.value.clone(), entry.loaded_at, is_unbroken()))
@@ -93,7 +93,7 @@ impl<T> Miss<'_, T> {
             self.core.insert(leader, &loaded, Some(protection));
             return Access::Revalidated(value);
         }
-        self.core.remove_if(self.options, self.key, Standing::Lapsed);
+        self.core.remove_if(self.options, self.key, Validity::Lapsed);
         Access::Locked(protection)
     }
 }

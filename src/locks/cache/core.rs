@@ -14,7 +14,7 @@ use super::refresh::Refreshes;
 use super::store::{Entry, Store};
 use super::weigher::Weigher;
 use crate::engine::{
-    EndedEntries, Generations, LockEntry, LockTable, Session, Standing, Ticket, Volumes,
+    EndedEntries, Generations, LockEntry, LockTable, Session, Ticket, Validity, Volumes,
     cache_timing, renew_entries,
 };
 use crate::locks::lock::Lock;
@@ -147,7 +147,7 @@ impl Options {
         })
     }
 
-    pub fn status<T>(&self, entry: &Entry<T>) -> Standing {
+    pub fn status<T>(&self, entry: &Entry<T>) -> Validity {
         self.status_at(entry, entry.read.ticket.now())
     }
 
@@ -160,13 +160,13 @@ impl Options {
     }
 
     #[inline]
-    pub fn status_at<T>(&self, entry: &Entry<T>, now: Instant) -> Standing {
-        match entry.read.ticket.standing_at(now) {
-            Standing::Invalid => Standing::Invalid,
-            _ if self.max_age.is_some_and(|age| now - entry.loaded_at >= age) => Standing::Invalid,
-            _ if self.is_too_early(entry.loaded_at) => Standing::Invalid,
-            _ if !entry.generation.is_current_at(now) => Standing::Lapsed,
-            standing => standing,
+    pub fn status_at<T>(&self, entry: &Entry<T>, now: Instant) -> Validity {
+        match entry.read.ticket.validity_at(now) {
+            Validity::Invalid => Validity::Invalid,
+            _ if self.max_age.is_some_and(|age| now - entry.loaded_at >= age) => Validity::Invalid,
+            _ if self.is_too_early(entry.loaded_at) => Validity::Invalid,
+            _ if !entry.generation.is_current_at(now) => Validity::Lapsed,
+            validity => validity,
         }
     }
 }
@@ -247,7 +247,7 @@ impl<T> Core<T> {
         // The new entry's hold is already on the backend, so an old one has to make up for it.
         let is_cacheable = weighed.is_some() && protection.is_some();
         if is_cacheable
-            && self.locks.session().backend.is_crowded()
+            && self.locks.session().backend.is_near_quota()
             && self.store.find(key, |_| Some(())).is_none()
             && !self.store.shrink().evicted.is_empty()
         {
@@ -398,7 +398,7 @@ impl<T> Core<T> {
         }
         let hit = self.store.find(key, |entry| {
             let now = entry.read.ticket.now();
-            (options.status_at(entry, now) == Standing::Valid).then(|| Hit {
+            (options.status_at(entry, now) == Validity::Valid).then(|| Hit {
                 is_due: options.is_due(entry, now),
                 value: entry.hit(),
             })
@@ -408,7 +408,7 @@ impl<T> Core<T> {
     }
 
     pub fn valid_value(&self, options: &Options, key: &str) -> Option<Arc<T>> {
-        let is_valid = |entry: &Entry<T>| options.status(entry) == Standing::Valid;
+        let is_valid = |entry: &Entry<T>| options.status(entry) == Validity::Valid;
         self.store.find(key, |entry| is_valid(entry).then(|| entry.hit()))
     }
 
@@ -419,7 +419,7 @@ impl<T> Core<T> {
             self.store.find(key, |it| Some(it.read.ticket.clone())),
         );
         if let Some(hold) = hold
-            && hold.standing() == Standing::Unconfirmed
+            && hold.validity() == Validity::Unconfirmed
             && hold.is_idle_entry()
             && session.backend.is_connected_for(&hold.request.lock)
         {
@@ -429,11 +429,11 @@ impl<T> Core<T> {
 
     /// An entry that is merely too old for one handle stays for the others, until a load replaces it.
     pub fn remove_invalid(&self, key: &str) {
-        self.remove_if(&Options::default(), key, Standing::Invalid);
+        self.remove_if(&Options::default(), key, Validity::Invalid);
     }
 
-    pub fn remove_if(&self, options: &Options, key: &str, standing: Standing) {
-        if let Some(entry) = self.store.remove_if(key, |it| options.status(it) == standing) {
+    pub fn remove_if(&self, options: &Options, key: &str, validity: Validity) {
+        if let Some(entry) = self.store.remove_if(key, |it| options.status(it) == validity) {
             match options.time_left(&entry).is_zero() {
                 true => self.count_removal(&entry, Removal::MaxAge),
                 false => self.count_removal(&entry, Removal::Lost),

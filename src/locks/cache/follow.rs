@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::flight::{Flight, FlightLeader, LeaderState, Outcome, Started};
+use super::limits::{GiveUp, LookupLimits};
 use super::miss::Miss;
-use super::patience::{GiveUp, Patience};
 use crate::engine::cache_timing::{INDIRECT_CYCLE_TIME, LOAD_CHECK_INTERVAL, MIN_SHARED_TIME};
 use crate::engine::{Awaited, CallStack, GuardView};
 use crate::runtime::with_timers;
@@ -29,7 +29,7 @@ pub enum FollowResult<'a, T> {
 pub struct Follower<'a, 'b, T> {
     pub miss: &'b Miss<'b, T>,
     pub flight: &'a Arc<Flight<T>>,
-    pub patience: &'b mut Patience,
+    pub limits: &'b mut LookupLimits,
 }
 
 impl<'a, T> Follower<'a, '_, T> {
@@ -53,7 +53,7 @@ impl<'a, T> Follower<'a, '_, T> {
                 result = self.watch(&attempt, since) => result,
             };
             if attempt.started.get().is_some() {
-                self.patience.on_load();
+                self.limits.on_load();
             }
             if let Some(result) = result {
                 return result;
@@ -99,11 +99,11 @@ impl<'a, T> Follower<'a, '_, T> {
         }
         let _acquiring = CallStack::record_wait(|| Awaited::Lock(self.miss.read.display_name()));
         // A leader that reads through first does so for all its followers.
-        let times = self.patience.read_through_at().zip(leader.read_through_at);
+        let times = self.limits.read_through_at().zip(leader.read_through_at);
         if times.is_some_and(|(own, leaders)| own >= leaders) {
-            sleep_until(self.patience.deadline()).await;
+            sleep_until(self.limits.deadline()).await;
         }
-        self.miss.give_up(self.patience).await
+        self.miss.give_up(self.limits).await
     }
 
     /// Returns a result if this caller should stop waiting for a load that has started.
@@ -113,10 +113,10 @@ impl<'a, T> Follower<'a, '_, T> {
         Started { load, read, at, .. }: &Started,
         since: Instant,
     ) -> Option<FollowResult<'a, T>> {
-        let is_overdue = Instant::now() >= self.patience.deadline();
+        let is_overdue = Instant::now() >= self.limits.deadline();
         // A first load that is merely this slow must not fail its callers.
-        if is_overdue && self.patience.has_started_over() {
-            return Some(FollowResult::GaveUp(self.patience.give_up()));
+        if is_overdue && self.limits.has_started_over() {
+            return Some(FollowResult::GaveUp(self.limits.give_up()));
         }
         let is_held_by_caller = |name: &str| CallStack::find(name, |_, _| Some(())).is_some();
         let may_await_caller = CallStack::current().has_caller()
@@ -126,23 +126,22 @@ impl<'a, T> Follower<'a, '_, T> {
         match read {
             Some(read) if read.is_evicted() && !is_overdue => {}
             Some(read) if must_leave => return Some(FollowResult::LoadBeside(read.clone())),
-            None if must_leave || !self.patience.may_read_through() => {
+            None if must_leave || !self.limits.may_read_through() => {
                 return Some(FollowResult::Left);
             }
             _ => {}
         }
-        let limit = self.patience.for_load(read.is_some(), leader.predecessors == 0);
+        let limit = self.limits.for_load(read.is_some(), leader.predecessors == 0);
         let running_for = self.miss.entry.session().backend.clock()() - *at;
         (running_for >= limit).then(|| self.take_over(leader))?
     }
 
     fn take_over(&self, stuck: &Arc<LeaderState>) -> Option<FollowResult<'a, T>> {
-        let mut patience = *self.patience;
+        let mut limits = *self.limits;
         if stuck.started.get().is_some() {
-            patience.on_load();
+            limits.on_load();
         }
-        let leader =
-            self.miss.core.flights.take_over(self.flight, stuck, patience.read_through_at());
+        let leader = self.miss.core.flights.take_over(self.flight, stuck, limits.read_through_at());
         leader.map(FollowResult::TookOver)
     }
 }

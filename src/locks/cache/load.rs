@@ -12,7 +12,7 @@ use super::core::{LockSource, Options};
 use super::job::PerKey;
 use super::read_lock::{Protection, ReadLock};
 use crate::engine::cache_timing::{LOAD_CHECK_INTERVAL, SLOW_LOAD};
-use crate::engine::{Call, CallKind, CallStack, GuardView, Load, answer_writers};
+use crate::engine::{Call, CallKind, CallStack, GuardView, Load, send_heartbeats};
 use crate::error::{LockError, TimeoutCause};
 use crate::runtime::{join_all, with_timers};
 
@@ -97,20 +97,20 @@ impl LoadScope {
         .await
     }
 
-    /// Answers the writers that wait for the load, and completes if it loses its first read lock.
+    /// Sends heartbeats to the writers that wait for the load, and completes if it loses its first read lock.
     ///
     /// This is part of the load's own future, so a load that is not polled or blocks its thread falls
-    /// silent.
+    /// unresponsive.
     fn watch<'a>(&'a self, source: LockSource<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let answers = async {
+            let heartbeats = async {
                 let tickets = Vec::from_iter(self.reads().map(GuardView::ticket));
                 let holds = tickets.iter().filter(|ticket| ticket.is_for_cache());
-                let answers =
-                    join_all(holds.map(|hold| answer_writers(source.locks.session(), hold)));
+                let heartbeats =
+                    join_all(holds.map(|hold| send_heartbeats(source.locks.session(), hold)));
                 let end = self.started_at + SLOW_LOAD;
                 if Instant::now() < end {
-                    let _ = timeout_at(end, answers).await;
+                    let _ = timeout_at(end, heartbeats).await;
                 }
             };
             let lost = async {
@@ -124,7 +124,7 @@ impl LoadScope {
             tokio::select! {
                 biased;
                 () = lost => {}
-                _ = join(answers, pending::<()>()) => {}
+                _ = join(heartbeats, pending::<()>()) => {}
             }
         })
     }

@@ -18,8 +18,8 @@ use super::core::{Core, Options};
 use super::error::LoadError;
 use super::flight::{self, FlightLeader, Participant, SharedError};
 use super::job::{LoadJob, LoadKey, PerKey, Values};
+use super::limits::LookupLimits;
 use super::miss::{Miss, Next, Waited};
-use super::patience::Patience;
 use super::read_lock::Protection;
 use crate::error::LockError;
 use crate::locks::validate::{self, MAX_NAMES};
@@ -53,7 +53,7 @@ struct Lookup<'a, T> {
     found: HashMap<String, Arc<T>>,
     /// Sorted by key.
     missing: VecDeque<Miss<'a, T>>,
-    patience: Patience,
+    limits: LookupLimits,
 }
 
 /// The keys of one load, sorted.
@@ -82,7 +82,7 @@ impl<T: Send + Sync + 'static> Core<T> {
         let mut lookup = Lookup {
             found: HashMap::with_capacity(keys.len()),
             missing: VecDeque::new(),
-            patience: Patience::new(options, self.locks.session()),
+            limits: LookupLimits::new(options, self.locks.session()),
         };
         let mut due = Vec::new();
         for key in &keys {
@@ -93,7 +93,7 @@ impl<T: Send + Sync + 'static> Core<T> {
                 }
                 None => {
                     let mut miss = Miss::new(self, options, key);
-                    miss.page = Some(&keys);
+                    miss.batch = Some(&keys);
                     lookup.missing.push_back(miss);
                 }
             }
@@ -118,13 +118,13 @@ impl<T: Send + Sync + 'static> Core<T> {
                 let values = self.run_shared(job, values).await?;
                 let loaded = keys.into_iter().zip(values);
                 lookup.found.extend(loaded.filter_map(|(key, value)| Some((key, value?))));
-                lookup.patience.on_own_load(started);
+                lookup.limits.on_own_load(started);
             }
             let Some(mut miss) = lookup.missing.pop_front() else {
                 break;
             };
             let own_error = |error: SharedError| error.downcast().ok();
-            match miss.resolve(&mut lookup.patience, own_error).await? {
+            match miss.resolve(&mut lookup.limits, own_error).await? {
                 Next::Value(value) => drop(lookup.found.insert(miss.key.to_owned(), value)),
                 Next::Absent => {}
                 Next::Failed(error) => return Err(LoadError::Load(error)),
@@ -138,12 +138,12 @@ impl<T: Send + Sync + 'static> Core<T> {
 impl<'a, T: Send + Sync> Lookup<'a, T> {
     /// Returns `first`, and the missing keys that need no waiting.
     async fn gather(&mut self, first: Option<(Miss<'a, T>, LoadKey<T>)>) -> Batch<T> {
-        let (mut others, patience) = (std::mem::take(&mut self.missing), &self.patience);
-        let roles: Vec<_> = others.iter_mut().map(|miss| role(miss, patience)).collect();
+        let (mut others, limits) = (std::mem::take(&mut self.missing), &self.limits);
+        let roles: Vec<_> = others.iter_mut().map(|miss| role(miss, limits)).collect();
         let attempts: Vec<_> = {
             let first = first.as_ref().map(|(_, load)| load);
             let reads_through = first.is_some_and(|load| load.protection.is_none());
-            let attempt = |(miss, role)| attempt(miss, role, patience, reads_through).boxed();
+            let attempt = |(miss, role)| attempt(miss, role, limits, reads_through).boxed();
             let attempts: Vec<_> = others.iter().zip(&roles).map(attempt).collect();
             let attempts = stream::iter(attempts).buffered(MAX_CONCURRENT_ATTEMPTS).collect();
             let leaders: Vec<_> = roles
@@ -207,7 +207,7 @@ fn in_order<T>(keys: &[String], found: impl IntoIterator<Item = (String, T)>) ->
     keys.iter().map(|key| found.remove(key).map(Arc::new)).collect()
 }
 
-fn role<T>(miss: &mut Miss<T>, patience: &Patience) -> Role<T> {
+fn role<T>(miss: &mut Miss<T>, limits: &LookupLimits) -> Role<T> {
     if miss.read.may_reenter() {
         return Role::Unshared;
     }
@@ -225,7 +225,7 @@ fn role<T>(miss: &mut Miss<T>, patience: &Patience) -> Role<T> {
             _ => miss.joined = None,
         }
     }
-    match miss.join(patience) {
+    match miss.join(limits) {
         Participant::Leader(leader) => Role::Leader(leader),
         Participant::Follower(flight) => {
             miss.joined = Some(flight);
@@ -238,7 +238,7 @@ fn role<T>(miss: &mut Miss<T>, patience: &Patience) -> Role<T> {
 async fn attempt<T>(
     miss: &Miss<'_, T>,
     role: &Role<T>,
-    patience: &Patience,
+    limits: &LookupLimits,
     reads_through: bool,
 ) -> Attempt<T> {
     let leader = match role {
@@ -255,7 +255,7 @@ async fn attempt<T>(
             None => miss.read_lock().try_lock().await.map(Access::Locked),
         })
     };
-    match miss.within(patience, access).await {
+    match miss.within(limits, access).await {
         Ok(Waited::Locked(Some(Access::Revalidated(value)))) => Attempt::Found(Some(value)),
         Ok(Waited::Locked(Some(Access::Locked(protection)))) => Attempt::Load(Some(protection)),
         // After a failure, the key's own round waits for it, or reports the error.

@@ -11,7 +11,7 @@ use super::cycle;
 use super::flight::{self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError};
 use super::follow::{FollowResult, Follower};
 use super::job::LoadKey;
-use super::patience::{GiveUp, Patience};
+use super::limits::{GiveUp, LookupLimits};
 use super::read_lock::{Protection, ReadLock};
 use crate::engine::{CallStack, Load, LockEntry};
 use crate::error::{LockError, TimeoutCause};
@@ -34,7 +34,7 @@ pub struct Miss<'a, T> {
     pub entry: Arc<LockEntry>,
     pub read: Lock,
     /// All keys of a `get_many_with`, sorted. `None` for a lookup that needs a value for its one key.
-    pub page: Option<&'a [String]>,
+    pub batch: Option<&'a [String]>,
     /// The flight that a `get_many_with` has joined while it deals with other keys.
     pub joined: Option<Arc<Flight<T>>>,
     /// By the clock that leases are measured with.
@@ -74,7 +74,7 @@ impl<'a, T> Miss<'a, T> {
         Self {
             read: options.apply(Lock::new(Kind::Read, [entry.clone()])),
             called_at: entry.session().backend.clock()(),
-            page: None,
+            batch: None,
             joined: None,
             core,
             options,
@@ -88,30 +88,30 @@ impl<'a, T> Miss<'a, T> {
         &mut self,
         own_error: OwnError<E>,
     ) -> Result<Next<T, E>, LockError> {
-        let mut patience = Patience::new(self.options, self.entry.session());
-        self.resolve(&mut patience, own_error).await
+        let mut limits = LookupLimits::new(self.options, self.entry.session());
+        self.resolve(&mut limits, own_error).await
     }
 
     /// Waits for another caller's result, or until this caller can load.
     pub async fn resolve<E>(
         &mut self,
-        patience: &mut Patience,
+        limits: &mut LookupLimits,
         own_error: OwnError<E>,
     ) -> Result<Next<T, E>, LockError> {
         self.validate()?;
-        let next = self.wait(patience, own_error).await;
+        let next = self.wait(limits, own_error).await;
         next.map_err(|error| error.naming(&self.entry.name))
     }
 
     async fn wait<E>(
         &mut self,
-        patience: &mut Patience,
+        limits: &mut LookupLimits,
         own_error: OwnError<E>,
     ) -> Result<Next<T, E>, LockError> {
         // A caller that holds the lock may be halfway through a write, and must not wait for
         // another caller's load, which in turn waits for the lock.
         if self.read.may_reenter() {
-            let protection = match self.within(patience, self.read_lock().lock()).await? {
+            let protection = match self.within(limits, self.read_lock().lock()).await? {
                 Waited::Locked(protection) => Some(protection),
                 Waited::ReadThrough => None,
             };
@@ -120,25 +120,24 @@ impl<'a, T> Miss<'a, T> {
         self.entry.session().capabilities().require(Feature::ContentionEvents)?;
         loop {
             let joined = self.joined.take().map(Participant::Follower);
-            let turn = match joined.unwrap_or_else(|| self.join(patience)) {
-                Participant::Leader(leader) => self.lead(leader, patience).await?,
+            let turn = match joined.unwrap_or_else(|| self.join(limits)) {
+                Participant::Leader(leader) => self.lead(leader, limits).await?,
                 Participant::Follower(flight) => {
-                    Box::pin(self.follow(&flight, patience, own_error)).await?
+                    Box::pin(self.follow(&flight, limits, own_error)).await?
                 }
             };
             match turn {
                 Turn::End(next) => return Ok(next),
-                Turn::StartOver => patience.start_over(),
+                Turn::StartOver => limits.start_over(),
             }
         }
     }
 
-    pub fn join(&self, patience: &Patience) -> Participant<T> {
+    pub fn join(&self, limits: &LookupLimits) -> Participant<T> {
         let acceptable = |leader: &LeaderState| {
-            patience.may_follow()
-                && leader.started.get().is_none_or(|it| self.is_young_enough(it.at))
+            limits.may_follow() && leader.started.get().is_none_or(|it| self.is_young_enough(it.at))
         };
-        self.core.flights.join(&self.entry.name, patience.read_through_at(), acceptable)
+        self.core.flights.join(&self.entry.name, limits.read_through_at(), acceptable)
     }
 
     pub fn read_lock(&self) -> ReadLock<'_> {
@@ -174,17 +173,17 @@ impl<'a, T> Miss<'a, T> {
     async fn follow<E>(
         &self,
         flight: &Arc<Flight<T>>,
-        patience: &mut Patience,
+        limits: &mut LookupLimits,
         own_error: OwnError<E>,
     ) -> Result<Turn<T, E>, LockError> {
         let follower = Follower {
             miss: self,
             flight,
-            patience,
+            limits,
         };
         let load_alone = |protection| Turn::End(Next::Load(self.load_key(None, protection)));
         Ok(match follower.follow().await {
-            FollowResult::Finished(Outcome::LockFailed(error)) if !patience.may_read_through() => {
+            FollowResult::Finished(Outcome::LockFailed(error)) if !limits.may_read_through() => {
                 return Err(error.clone());
             }
             FollowResult::Finished(Outcome::LockFailed(_) | Outcome::Abandoned)
@@ -193,7 +192,7 @@ impl<'a, T> Miss<'a, T> {
                 Some(next) => Turn::End(next),
                 None => {
                     tracing::trace!(lock = &*self.entry.name, "a shared load was of no use");
-                    patience.on_useless_load();
+                    limits.on_useless_load();
                     Turn::StartOver
                 }
             },
@@ -202,7 +201,7 @@ impl<'a, T> Miss<'a, T> {
                 // The first load can finish while this one still waits behind a writer.
                 let outcome = tokio::select! {
                     biased;
-                    turn = self.lead(leader, patience) => return turn,
+                    turn = self.lead(leader, limits) => return turn,
                     outcome = flight.outcome() => outcome,
                 };
                 self.accept(outcome, own_error).map_or(Turn::StartOver, Turn::End)
@@ -225,7 +224,7 @@ impl<'a, T> Miss<'a, T> {
                 match &loaded.value {
                     _ if !is_usable => None,
                     Some(value) => Some(Next::Value(value.clone())),
-                    None => self.page.map(|_| {
+                    None => self.batch.map(|_| {
                         tracing::trace!(lock = &*self.entry.name, "sharing an absence");
                         Next::Absent
                     }),
@@ -244,10 +243,10 @@ impl<'a, T> Miss<'a, T> {
     async fn lead<E>(
         &self,
         leader: FlightLeader<T>,
-        patience: &Patience,
+        limits: &LookupLimits,
     ) -> Result<Turn<T, E>, LockError> {
         let access = {
-            let access = pin!(self.within(patience, self.access(&leader)));
+            let access = pin!(self.within(limits, self.access(&leader)));
             flight::drive(&[&leader], access).await
         };
         let protection = match access {
@@ -276,16 +275,16 @@ impl<'a, T> Miss<'a, T> {
     /// Awaits `access` for as long as the caller may wait for the read lock.
     pub async fn within<A>(
         &self,
-        patience: &Patience,
+        limits: &LookupLimits,
         access: impl Future<Output = Result<A, LockError>>,
     ) -> Result<Waited<A>, LockError> {
         // A re-entry needs no backend, and must not read past a sibling's write.
-        let patience = &match self.read.is_reentry() {
-            true => patience.without_read_through(),
-            false => *patience,
+        let limits = &match self.read.is_reentry() {
+            true => limits.without_read_through(),
+            false => *limits,
         };
         let backend = &self.entry.session().backend;
-        if patience.may_read_through() && !backend.is_connected_for(&self.entry.name) {
+        if limits.may_read_through() && !backend.is_connected_for(&self.entry.name) {
             return Ok(Waited::ReadThrough);
         }
         let mut access = pin!(access);
@@ -293,10 +292,10 @@ impl<'a, T> Miss<'a, T> {
             tokio::select! {
                 biased;
                 result = &mut access => match result {
-                    Err(error) if patience.may_read_through() => self.read_through_on(error),
+                    Err(error) if limits.may_read_through() => self.read_through_on(error),
                     result => result.map(Waited::Locked),
                 },
-                give_up = self.give_up(patience) => match give_up {
+                give_up = self.give_up(limits) => match give_up {
                     GiveUp::ReadThrough => Ok(Waited::ReadThrough),
                     GiveUp::TimeOut => Err(self.timed_out()),
                 },
@@ -306,17 +305,17 @@ impl<'a, T> Miss<'a, T> {
     }
 
     /// Completes when the caller may no longer wait for the read lock, or would do so forever.
-    pub async fn give_up(&self, patience: &Patience) -> GiveUp {
+    pub async fn give_up(&self, limits: &LookupLimits) -> GiveUp {
         // The probe of a re-entry would be queued for the caller's own lock.
         let may_be_in_cycle = !self.read.is_reentry();
         tokio::select! {
             biased;
-            give_up = patience.run_out() => give_up,
+            give_up = limits.reached() => give_up,
             held = cycle::detect(&self.entry), if may_be_in_cycle => {
-                if !patience.may_read_through() {
+                if !limits.may_read_through() {
                     telemetry::lookup_gave_way(&self.entry.name, &held);
                 }
-                patience.give_up()
+                limits.give_up()
             }
         }
     }
@@ -359,7 +358,7 @@ impl<'a, T> Miss<'a, T> {
     /// Returns whether the call includes the key of the lock `name`.
     fn asks_for(&self, name: &str) -> bool {
         let key = &name[self.core.locks.key_start()..];
-        self.page.map_or(key == self.key, |keys| {
+        self.batch.map_or(key == self.key, |keys| {
             keys.binary_search_by(|it| (**it).cmp(key)).is_ok()
         })
     }

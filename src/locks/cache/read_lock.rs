@@ -183,7 +183,7 @@ impl ReadLock<'_> {
     }
 
     /// Like [`try_covered`](Self::try_covered), but ends as soon as a writer waits for `queued`. Only
-    /// a load answers that writer, which would otherwise take a distant client for dead.
+    /// a load sends heartbeats to that writer, which would otherwise take a distant client for dead.
     async fn try_covered_beside(&self, queued: &Guard) -> Covered {
         let ticket = queued.parts[0].view().ticket();
         let covered = tokio::select! {

@@ -31,7 +31,7 @@ use super::metrics::Refreshed;
 use super::read_lock::{Protection, ReadLock};
 use super::store::Entry;
 use crate::engine::cache_timing::{SLOW_LOAD, WRITER_HEAD_START};
-use crate::engine::{CallStack, Load, Standing, Ticket};
+use crate::engine::{CallStack, Load, Ticket, Validity};
 use crate::error::LockError;
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
@@ -120,8 +120,8 @@ impl<T: Send + Sync + 'static> Core<T> {
 impl<T: Send + Sync + 'static> Refresh<T> {
     fn claim(core: &Arc<Core<T>>, options: &Options, keys: &[&str]) -> Option<Self> {
         let backend = &core.locks.session().backend;
-        // A crowded backend has no room for a second hold.
-        if is_closing(core) || backend.is_crowded() {
+        // A backend near its quota has no room for a second hold.
+        if is_closing(core) || backend.is_near_quota() {
             return None;
         }
         let (now, mut targets, mut is_retry) = (backend.clock()(), Vec::new(), false);
@@ -218,7 +218,7 @@ impl<T: Send + Sync + 'static> Refresh<T> {
     }
 
     fn is_still_valid(&self, target: &Target<T>) -> bool {
-        let is_valid = |entry: &Entry<T>| Options::default().status(entry) == Standing::Valid;
+        let is_valid = |entry: &Entry<T>| Options::default().status(entry) == Validity::Valid;
         self.core.store.find(self.key(target), |it| Some(target.is(it) && is_valid(it)))
             == Some(true)
     }

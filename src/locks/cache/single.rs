@@ -123,7 +123,7 @@ impl<T> Cached<T> {
                 .then(|| (entry.read.ticket.clone(), self.options.time_left(entry)))
         });
         if let Some((ticket, time_left)) = current {
-            let invalidated = async { timeout(time_left, ticket.standing_lost()).await };
+            let invalidated = async { timeout(time_left, ticket.invalidated()).await };
             let _ = with_timers(pin!(invalidated)).await;
         }
     }

@@ -4,27 +4,28 @@
 //! next listing is due, which holds may belong to a crashed reader, and when a writer steps aside.
 //!
 //! Readers queue behind a waiting writer, so one crashed or hung cache would stall them all. They
-//! need not wait, as no write has begun. So the writer leaves the queue while a holder is *silent*:
-//! it has neither released nor [answered](super::super::signal::answer_writers) for [`SILENCE`].
+//! need not wait, as no write has begun. So the writer leaves the queue while a holder is unresponsive:
+//! it has neither released nor sent a [heartbeat](super::super::signal::send_heartbeats) for
+//! [`HEARTBEAT_TIMEOUT`].
 //!
 //! | A writer that is | Sees | And then |
 //! |---|---|---|
-//! | Queued | A holder that has not answered yet, at the head of the queue | Repeats its request once, in case the message was lost |
-//! | Queued | A silent holder, for the first time | Repeats its request if it is the head, and steps aside. It *awaits* all holds that caches have now |
-//! | Queued | A silent holder of an awaited hold | The same again |
+//! | Queued | A holder without a heartbeat yet, at the head of the queue | Repeats its request once, in case the message was lost |
+//! | Queued | An unresponsive holder, for the first time | Repeats its request if it is the head, and steps aside. It *awaits* all holds that caches have now |
+//! | Queued | An unresponsive holder of an awaited hold | The same again |
 //! | Queued | Any other holder | Stays, so it cannot starve: no new hold is granted or awaited |
 //! | Aside | No awaited hold, or an error | Queues |
 //! | Aside | An awaited hold, after [`REMINDER_INTERVAL`] | Queues, which repeats the message to the holders |
 //!
 //! With the default lease, a dead reader therefore delays a lookup by 0.6 s, or about 0.8 s if it dies
-//! while it answers, plus a few round trips. It delays a write until its volume lease has ended, at
+//! during a load, plus a few round trips. It delays a write until its volume lease has ended, at
 //! most 6 s, and the next listing. Where holds have no volume lease, it delays a write for the
 //! client's lease. A live load is waited for in the queue, unless it has run for 5 s.
 //!
 //! A reader that joins while the writer is aside is not awaited, so if that one dies or hangs too,
 //! lookups wait as long as the writer does. The same holds behind a writer that never steps aside: one
 //! that is fair, is about to time out, or uses a plain lock. A cache whose round trip exceeds 300 ms
-//! looks silent, so a writer may wait for two of its loads.
+//! appears unresponsive, so a writer may wait for two of its loads.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -33,9 +34,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::engine::cache::signal::is_answer;
+use crate::engine::cache::signal::is_heartbeat;
 use crate::engine::cache::timing::{
-    MAX_REVOKE_INTERVAL, POLL_INTERVAL, REMINDER_INTERVAL, REVOKE_INTERVAL, SILENCE,
+    HEARTBEAT_TIMEOUT, MAX_REVOKE_INTERVAL, POLL_INTERVAL, REMINDER_INTERVAL, REVOKE_INTERVAL,
 };
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::waiting::Aside;
@@ -105,10 +106,10 @@ enum Phase {
 
 #[derive(Clone, Copy)]
 struct Holder {
-    /// The number of its latest answer.
-    answer: Option<u64>,
-    /// When it was first listed, or last listed with a new answer.
-    heard_at: Instant,
+    /// The number of its latest heartbeat.
+    heartbeat: Option<u64>,
+    /// When it was first listed, or last listed with a new heartbeat.
+    last_seen: Instant,
 }
 
 pub struct Listing {
@@ -192,7 +193,7 @@ impl Blocked {
         }
     }
 
-    /// Only a queued writer needs the queue, for its position and the answers of loads.
+    /// Only a queued writer needs the queue, for its position and the heartbeats of loads.
     pub fn scope(&self) -> Scope {
         let queued = || self.writers.iter().filter(|it| !matches!(it.phase, Phase::Aside { .. }));
         if queued().any(|writer| !writer.is_far_back) {
@@ -261,10 +262,10 @@ impl Blocked {
         let count = covered.len();
         let previous_count = mem::replace(&mut self.covered_count, count);
         let is_falling = !expects_crash && FEW_HOLDS < count && count < previous_count;
-        // A client that has just answered is alive.
+        // A client that has just sent a heartbeat is alive.
         covered.retain(|(hold, _)| {
             let holder = self.holders.get(&hold.client);
-            !is_falling && holder.is_none_or(|it| it.answer.is_none() || it.heard_at < now)
+            !is_falling && holder.is_none_or(|it| it.heartbeat.is_none() || it.last_seen < now)
         });
 
         if is_falling || self.writers.iter().any(|writer| writer.needs_listings(listing)) {
@@ -289,19 +290,19 @@ impl Blocked {
     fn update_holders(&mut self, listing: &Listing) {
         let earlier = mem::take(&mut self.holders);
         for hold in listing.holders.iter().filter(|hold| is_for_cache(hold)) {
-            let unheard = Holder {
-                answer: None,
-                heard_at: listing.received_at,
+            let first_seen = Holder {
+                heartbeat: None,
+                last_seen: listing.received_at,
             };
-            let holder = earlier.get(&hold.client).copied().unwrap_or(unheard);
+            let holder = earlier.get(&hold.client).copied().unwrap_or(first_seen);
             self.holders.insert(hold.client.clone(), holder);
         }
-        for waiter in listing.waiters.iter().filter(|waiter| is_answer(waiter)) {
-            let answer = TicketId::parse(&waiter.ticket).number();
+        for waiter in listing.waiters.iter().filter(|waiter| is_heartbeat(waiter)) {
+            let heartbeat = TicketId::parse(&waiter.ticket).number();
             if let Some(holder) =
-                self.holders.get_mut(&waiter.client).filter(|it| it.answer < answer)
+                self.holders.get_mut(&waiter.client).filter(|it| it.heartbeat < heartbeat)
             {
-                (holder.answer, holder.heard_at) = (answer, listing.received_at);
+                (holder.heartbeat, holder.last_seen) = (heartbeat, listing.received_at);
             }
         }
     }
@@ -320,19 +321,20 @@ impl Writer {
                 since,
                 has_reminded,
             } => {
-                let quiet_for =
-                    |hold: &TicketInfo| listing.sent_at - holders[&hold.client].heard_at.max(since);
-                let Some(quietest) = holds.max_by_key(|hold| quiet_for(hold)) else {
+                let idle_time = |hold: &TicketInfo| {
+                    listing.sent_at - holders[&hold.client].last_seen.max(since)
+                };
+                let Some(idlest) = holds.max_by_key(|hold| idle_time(hold)) else {
                     return;
                 };
                 let is_head = listing.waiters.first().is_some_and(|it| self.is_own(it));
-                if quiet_for(quietest) >= SILENCE + listing.event_delay {
+                if idle_time(idlest) >= HEARTBEAT_TIMEOUT + listing.event_delay {
                     // A holder that has just reconnected learns of the writer only through this.
                     if is_head {
                         self.ticket.on_recheck();
                     }
-                    self.step_aside(listing, &quietest.client);
-                } else if quiet_for(quietest) >= POLL_INTERVAL && is_head && !has_reminded {
+                    self.step_aside(listing, &idlest.client);
+                } else if idle_time(idlest) >= POLL_INTERVAL && is_head && !has_reminded {
                     let has_reminded = true;
                     self.phase = Phase::Queued {
                         since,
@@ -350,14 +352,14 @@ impl Writer {
         }
     }
 
-    fn step_aside(&mut self, listing: &Listing, silent_client: &str) {
+    fn step_aside(&mut self, listing: &Listing, unresponsive_client: &str) {
         self.awaited.get_or_insert_with(|| {
             let lock = &self.ticket.request.lock;
-            telemetry::writer_stepped_aside(lock, silent_client, REMINDER_INTERVAL);
-            // The last answer of a dead client becomes a hold once the writer has left.
-            let answers = listing.waiters.iter().filter(|waiter| is_answer(waiter));
+            telemetry::writer_stepped_aside(lock, unresponsive_client, REMINDER_INTERVAL);
+            // The last heartbeat of a dead client becomes a hold once the writer has left.
+            let heartbeats = listing.waiters.iter().filter(|waiter| is_heartbeat(waiter));
             let holds = listing.holders.iter().filter(|hold| is_for_cache(hold));
-            holds.chain(answers).map(|it| it.ticket.clone()).collect()
+            holds.chain(heartbeats).map(|it| it.ticket.clone()).collect()
         });
         let since = listing.received_at;
         self.phase = Phase::Aside { since };
@@ -392,5 +394,5 @@ impl Writer {
 }
 
 pub fn is_for_cache(ticket: &TicketInfo) -> bool {
-    TicketId::parse(&ticket.ticket).is_for_cache() || is_answer(ticket)
+    TicketId::parse(&ticket.ticket).is_for_cache() || is_heartbeat(ticket)
 }

@@ -1,4 +1,4 @@
-//! A writer that leaves the queue, so that readers need not wait behind it for a silent cache.
+//! A writer that leaves the queue, so that an unresponsive cache does not stall the readers behind it.
 //!
 //! `engine::cache::blocked` decides when. This is only the acquire's side of it.
 

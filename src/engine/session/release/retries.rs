@@ -96,8 +96,8 @@ impl Retry {
         };
         let elapsed = self.first_failed_at.elapsed();
         self.is_refused = matches!(error, BackendError::Permanent(_));
-        let patience = lifetime.min(session.config.unavailable_after);
-        if self.needs_warning && (self.is_refused || elapsed >= patience) {
+        let warn_after = lifetime.min(session.config.unavailable_after);
+        if self.needs_warning && (self.is_refused || elapsed >= warn_after) {
             self.needs_warning = false;
             session.failures.release_failed(&self.ticket.request.lock, error);
         }

@@ -76,7 +76,7 @@ use tokio::time::Instant;
 
 use atomics::Atomics;
 pub use pinned::PinnedTicket;
-pub use queries::Standing;
+pub use queries::Validity;
 pub use role::{CacheHold, EndObserver, Role, SharedDeadline};
 pub use state::User;
 use state::{Phase, TicketState};

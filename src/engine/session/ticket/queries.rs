@@ -12,7 +12,7 @@ use crate::sync::MutexExt;
 
 /// Whether a hold in the background can be relied on without a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum Validity {
     Valid,
     /// The connection was lost, so a renewal must decide.
     Unconfirmed,
@@ -88,20 +88,20 @@ impl Ticket {
         state.loss.or(state.undetected_loss(self.now())).or(lapse)
     }
 
-    pub fn standing(&self) -> Standing {
-        self.standing_at(self.now())
+    pub fn validity(&self) -> Validity {
+        self.validity_at(self.now())
     }
 
-    pub fn standing_at(&self, now: Instant) -> Standing {
+    pub fn validity_at(&self, now: Instant) -> Validity {
         let state = self.state.lock_unpoisoned();
         if state.is_contended || !state.is_held(now) {
-            Standing::Invalid
+            Validity::Invalid
         } else if self.volume().is_some_and(|volume| !volume.is_held_at(now)) {
-            Standing::Lapsed
+            Validity::Lapsed
         } else if state.needs_revalidation {
-            Standing::Unconfirmed
+            Validity::Unconfirmed
         } else {
-            Standing::Valid
+            Validity::Valid
         }
     }
 
@@ -212,7 +212,7 @@ impl Ticket {
     }
 
     /// Completes when the hold is contended, has ended or needs revalidation.
-    pub async fn standing_lost(&self) {
+    pub async fn invalidated(&self) {
         self.wait_for(|state| state.is_contended || state.is_ended() || state.needs_revalidation)
             .await;
     }

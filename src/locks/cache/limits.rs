@@ -12,9 +12,9 @@ use crate::locks::lock::MAX_WAIT;
 /// After this many loads whose result was of no use to it, a lookup no longer follows others.
 const MAX_USELESS_LOADS: u8 = 2;
 
-/// The state of one call, for all its keys.
+/// The deadline of one call, and the shorter limits within it. They apply to all its keys.
 #[derive(Clone, Copy)]
-pub struct Patience {
+pub struct LookupLimits {
     /// It is never reset, and only the caller's own loads postpone it.
     deadline: Instant,
     timeout: Duration,
@@ -31,7 +31,7 @@ pub enum GiveUp {
     TimeOut,
 }
 
-impl Patience {
+impl LookupLimits {
     pub fn new(options: &Options, session: &Session) -> Self {
         let (now, timeout) = (Instant::now(), options.timeout(session).min(MAX_WAIT));
         Self {
@@ -107,12 +107,12 @@ impl Patience {
             SLOW_LOAD
         };
         // Half of the timeout leaves the second load time to finish.
-        let limits = read_through.into_iter().chain(cycle);
-        limits.fold(self.timeout / 2, Duration::min).max(shortest)
+        let bounds = read_through.into_iter().chain(cycle);
+        bounds.fold(self.timeout / 2, Duration::min).max(shortest)
     }
 
     /// Completes when the wait for a read lock has reached the caller's limit or the deadline.
-    pub async fn run_out(&self) -> GiveUp {
+    pub async fn reached(&self) -> GiveUp {
         sleep_until(self.read_through_at().map_or(self.deadline, |at| at.min(self.deadline))).await;
         self.give_up()
     }
