@@ -403,7 +403,7 @@ impl Lock {
             MAX_WAIT => wait.await,
             _ => {
                 let (session, name) = (self.session(), &self.entries[0].name);
-                with_timers(pin!(session.link.fail_if_silent_at(deadline, name, wait))).await
+                with_timers(pin!(session.link.with_idle_timeout(deadline, name, wait))).await
             }
         };
         match result {

@@ -285,7 +285,7 @@ impl Slot {
     ) -> Result<T, LockError> {
         let (link, name, request) = (&self.session().link, self.record.name(), pin!(request));
         let request = pin!(self.lock.request_before_work(name, request));
-        with_timers(pin!(link.fail_if_silent_at(self.deadline, name, request))).await
+        with_timers(pin!(link.with_idle_timeout(self.deadline, name, request))).await
     }
 
     fn session(&self) -> &Session {

@@ -1,8 +1,8 @@
 //! Whether the client can send requests, and how long it retries them.
 
 pub mod handshake;
+mod idle_timeout;
 mod outage;
-mod silence;
 
 use std::pin::{Pin, pin};
 use std::process;
@@ -13,8 +13,8 @@ use tokio::runtime::{self, Handle};
 use tokio::time::Instant;
 
 use self::handshake::Handshake;
+use self::idle_timeout::Replies;
 use self::outage::Outages;
-use self::silence::Replies;
 use super::SessionConfig;
 use super::retry::{RETRY_DELAY, retry_transient};
 use crate::error::LockError;
@@ -88,9 +88,9 @@ impl Link {
         with_timers(pin!(attempts)).await.inspect(|_| self.on_reply())
     }
 
-    /// Awaits `operation` on the lock `name`, but fails soon after `deadline` if the backend is
-    /// [silent](silence).
-    pub async fn fail_if_silent_at<T>(
+    /// Awaits `operation` on the lock `name`, but fails soon after `deadline` if the backend has
+    /// [stopped replying](idle_timeout).
+    pub async fn with_idle_timeout<T>(
         &self,
         deadline: Instant,
         name: &str,
@@ -102,7 +102,7 @@ impl Link {
             biased;
             result = operation => result,
             // Boxed, and only if the operation has to wait, to keep every acquire's future small.
-            error = async { Box::pin(self.replies.silence(deadline, is_connected)).await } => Err(error),
+            error = async { Box::pin(self.replies.idle_timeout(deadline, is_connected)).await } => Err(error),
         }
     }
 

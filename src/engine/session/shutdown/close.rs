@@ -24,7 +24,7 @@ use crate::telemetry;
 
 /// How long `close` waits without any reply. Together with the program's exit, this
 /// fits into the 10 s that Docker allows after SIGTERM.
-const MAX_SILENCE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
@@ -67,12 +67,12 @@ async fn drain_and_release(session: Arc<Session>) {
     lifecycle.advance_to(Stage::Closed);
 }
 
-/// Fails after [`MAX_SILENCE`] without a reply. A release can also end without one, when its lease does.
+/// Fails after [`IDLE_TIMEOUT`] without a reply. A release can also end without one, when its lease does.
 async fn release_all(session: &Arc<Session>, tickets: &[Arc<Ticket>]) -> Result<(), Elapsed> {
     let (entries, others): (Vec<_>, Vec<_>) = tickets.iter().partition(|it| it.is_idle_entry());
     let pass =
         || FuturesUnordered::from_iter(others.iter().map(|it| release(session, it).map(drop)));
-    let (mut replies, mut deadline) = (session.link.reply_count(), Instant::now() + MAX_SILENCE);
+    let (mut replies, mut deadline) = (session.link.reply_count(), Instant::now() + IDLE_TIMEOUT);
     // A request that was about to be sent may have arrived after the first release.
     let both_passes = pass().chain(stream::once(async { pass() }).flatten());
     // The volume leases go first, so a writer can revoke an entry that is still waiting for its turn.
@@ -80,7 +80,7 @@ async fn release_all(session: &Arc<Session>, tickets: &[Arc<Ticket>]) -> Result<
     let mut pending = pin!(stream::select(both_passes, entries));
     while timeout_at(deadline, pending.next()).await?.is_some() {
         if mem::replace(&mut replies, session.link.reply_count()) != replies {
-            deadline = Instant::now() + MAX_SILENCE;
+            deadline = Instant::now() + IDLE_TIMEOUT;
         }
     }
     Ok(())

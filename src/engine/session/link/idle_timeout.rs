@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep};
 use crate::error::LockError;
 use crate::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The silence is counted in checks, so that a pause of this process counts as only one.
+/// The idle time is counted in checks, so that a pause of this process counts as only one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-const SILENT_CHECKS: u32 = 10;
+const IDLE_CHECKS: u32 = 10;
 
 /// How long before the deadline the checks begin.
 const LEAD_TIME: Duration = Duration::from_secs(1);
@@ -34,21 +34,25 @@ impl Replies {
         self.0.load(Relaxed)
     }
 
-    /// Completes when `deadline` has passed and the backend is silent.
-    pub async fn silence(&self, deadline: Instant, is_connected: impl Fn() -> bool) -> LockError {
+    /// Completes when `deadline` has passed and the backend has stopped replying.
+    pub async fn idle_timeout(
+        &self,
+        deadline: Instant,
+        is_connected: impl Fn() -> bool,
+    ) -> LockError {
         if let Some(delay) = (deadline - Instant::now()).checked_sub(LEAD_TIME) {
             sleep(delay).await;
         }
-        let mut silent_checks = 0;
-        while silent_checks < SILENT_CHECKS {
+        let mut idle_checks = 0;
+        while idle_checks < IDLE_CHECKS {
             let replies = self.0.load(Relaxed);
             sleep(CHECK_INTERVAL).await;
             if self.0.load(Relaxed) != replies && is_connected() {
-                silent_checks = 0;
+                idle_checks = 0;
             } else {
-                silent_checks += 1;
+                idle_checks += 1;
             }
         }
-        LockError::Unavailable(format!("no reply for {:?}", CHECK_INTERVAL * SILENT_CHECKS))
+        LockError::Unavailable(format!("no reply for {:?}", CHECK_INTERVAL * IDLE_CHECKS))
     }
 }
