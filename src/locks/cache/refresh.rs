@@ -298,8 +298,7 @@ fn blocks_a_writer(holds: Vec<Arc<Ticket>>) -> BoxFuture<'static, ()> {
 
 /// `close` never waits for a refresh, even if it waits for the caller.
 fn is_closing<T>(core: &Core<T>) -> bool {
-    let lifecycle = core.locks.session().shutdown.lifecycle();
-    lifecycle.admit(|| CallStack::default().sync_scope(CallStack::origin)).is_err()
+    core.locks.session().shutdown.lifecycle().is_closing()
 }
 
 async fn pause(length: Duration) {

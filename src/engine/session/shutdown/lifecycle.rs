@@ -64,10 +64,15 @@ impl Lifecycle {
         self.stage.load(SeqCst) >= stage as u8
     }
 
+    /// Returns whether `close` has begun, or has finished.
+    pub fn is_closing(&self) -> bool {
+        self.has_reached(Stage::Draining)
+    }
+
     /// Fails if an acquire must not start, or must not return its guard. `origin` is called only
     /// while the client is closing.
     pub fn admit(&self, origin: impl FnOnce() -> Origin) -> Result<(), LockError> {
-        let is_admitted = !self.has_reached(Stage::Draining)
+        let is_admitted = !self.is_closing()
             || (!self.has_reached(Stage::Releasing) && origin() == Origin::UncancellableWork);
         is_admitted.then_some(()).ok_or(LockError::Closed)
     }
