@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use tracing::{info, warn};
 
 #[cfg(feature = "driver")]
-use super::WARNING_INTERVAL;
+use super::throttled::Throttle;
 use crate::sync::MutexExt;
 
 /// Logs each change of a connection's state once, however many attempts an outage takes.
@@ -85,18 +85,15 @@ impl ConnectionLog {
     }
 }
 
-/// Reports a server that is out of memory, at most once per [`WARNING_INTERVAL`].
+/// Reports a server that is out of memory, through a [`Throttle`].
 #[cfg(feature = "driver")]
 #[derive(Default)]
-pub struct FullServerLog(Mutex<Option<tokio::time::Instant>>);
+pub struct FullServerLog(Mutex<Throttle>);
 
 #[cfg(feature = "driver")]
 impl FullServerLog {
     pub fn refused(&self, failure: &impl Display) {
-        let mut logged_at = self.0.lock_unpoisoned();
-        if logged_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *logged_at = Some(tokio::time::Instant::now());
-            drop(logged_at);
+        if self.0.lock_unpoisoned().admit() {
             warn!(target: ConnectionLog::TARGET, %failure, "the server is out of memory and refuses requests");
         }
     }

@@ -19,16 +19,13 @@ pub use connection::*;
 #[cfg(feature = "metrics")]
 pub use descriptions::describe_metrics;
 pub use spans::{HoldSpan, WaitOutcome, WaitSpan};
-pub use throttled::{FailureLog, SkipLog};
+pub use throttled::{FailureLog, RefreshLog, SkipLog};
 pub use window::{WindowLoad, WindowMonitor};
 
 use crate::error::LossReason;
 
 /// The documented target, which the submodules have to name.
 const TARGET: &str = module_path!();
-
-/// The shortest time between two warnings about failed renewals, or about failed releases.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub fn lock_lost(lock: &str, token: i64, reason: LossReason) {
     let reason = reason.as_str();

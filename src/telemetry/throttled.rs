@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::{TARGET, WARNING_INTERVAL};
+use super::TARGET;
 use crate::sync::MutexExt;
+
+/// The shortest time between two warnings of one kind.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports the work that one client skips because of a cache, and limits how often it checks for that.
 #[derive(Default)]
@@ -54,9 +57,19 @@ pub struct FailureLog {
     releases: Mutex<Failures>,
 }
 
+/// Aggregates the failed refreshes of one cache.
+#[derive(Default)]
+pub struct RefreshLog(Mutex<Failures>);
+
+/// Admits one warning per [`WARNING_INTERVAL`].
+#[derive(Default)]
+pub(super) struct Throttle {
+    logged_at: Option<tokio::time::Instant>,
+}
+
 #[derive(Default)]
 struct Failures {
-    logged_at: Option<tokio::time::Instant>,
+    throttle: Throttle,
     unlogged: Option<Summary>,
 }
 
@@ -107,6 +120,29 @@ impl FailureLog {
     }
 }
 
+impl RefreshLog {
+    pub fn failed(&self, lock: &str, failure: &dyn Display) {
+        let mut failures = self.0.lock_unpoisoned();
+        failures.add(lock, &failure);
+        let summary = failures.take_due();
+        drop(failures);
+        if let Some(Summary { count, .. }) = summary {
+            warn!(target: TARGET, lock, %failure, count, "a cache's refresh failed, and is retried after a pause");
+        }
+    }
+}
+
+impl Throttle {
+    /// Returns whether a warning is due, and if so starts the next interval.
+    pub fn admit(&mut self) -> bool {
+        let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            self.logged_at = Some(tokio::time::Instant::now());
+        }
+        is_due
+    }
+}
+
 impl Failures {
     fn add(&mut self, lock: &str, failure: &impl Display) {
         let summary = self.unlogged.get_or_insert_with(|| Summary {
@@ -118,9 +154,6 @@ impl Failures {
     }
 
     fn take_due(&mut self) -> Option<Summary> {
-        let is_due = |_: &mut _| self.logged_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
-        let summary = self.unlogged.take_if(is_due)?;
-        self.logged_at = Some(tokio::time::Instant::now());
-        Some(summary)
+        self.unlogged.take_if(|_| self.throttle.admit())
     }
 }

@@ -35,6 +35,7 @@ use crate::engine::{CallStack, Load, Ticket, Validity};
 use crate::error::LockError;
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
+use crate::telemetry::RefreshLog;
 
 /// How many refreshes one cache runs at once. A batch of keys counts as one.
 const MAX_RUNNING: usize = 32;
@@ -42,11 +43,12 @@ const MAX_RUNNING: usize = 32;
 /// How many of them may be retries, so that keys whose loads always hang leave room for the others.
 const MAX_RETRIES: usize = MAX_RUNNING / 2;
 
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
 /// The refreshes of one cache.
 #[derive(Default)]
-pub struct Refreshes(Mutex<State>);
+pub struct Refreshes {
+    state: Mutex<State>,
+    log: RefreshLog,
+}
 
 #[derive(Default)]
 struct State {
@@ -54,8 +56,6 @@ struct State {
     retries: usize,
     /// The locks of the keys that are being refreshed.
     claimed: HashSet<Arc<str>>,
-    warned_at: Option<Instant>,
-    unlogged_failures: u64,
 }
 
 /// The right to refresh some keys, until it is dropped.
@@ -125,7 +125,7 @@ impl<T: Send + Sync + 'static> Refresh<T> {
             return None;
         }
         let (now, mut targets, mut is_retry) = (backend.clock()(), Vec::new(), false);
-        let mut state = core.refreshes.0.lock_unpoisoned();
+        let mut state = core.refreshes.state.lock_unpoisoned();
         if state.running >= MAX_RUNNING {
             return None;
         }
@@ -229,21 +229,7 @@ impl<T: Send + Sync + 'static> Refresh<T> {
 
     fn report(&self, failure: &Failure) {
         self.core.metrics.refreshed(Refreshed::Failed);
-        let mut state = self.core.refreshes.0.lock_unpoisoned();
-        state.unlogged_failures += 1;
-        if state.warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
-            return;
-        }
-        state.warned_at = Some(Instant::now());
-        let count = std::mem::take(&mut state.unlogged_failures);
-        drop(state);
-        tracing::warn!(
-            target: "lockwright::telemetry",
-            lock = &*self.targets[0].lock,
-            %failure,
-            count,
-            "a cache's refresh failed, and is retried after a pause"
-        );
+        self.core.refreshes.log.failed(&self.targets[0].lock, failure);
     }
 }
 
@@ -252,7 +238,7 @@ impl<T> Drop for Refresh<T> {
         for old in self.targets.iter().filter_map(|it| it.old.upgrade()) {
             old.backoff.extend(old.read.ticket.now() - old.loaded_at);
         }
-        let mut state = self.core.refreshes.0.lock_unpoisoned();
+        let mut state = self.core.refreshes.state.lock_unpoisoned();
         state.running -= 1;
         state.retries -= usize::from(self.is_retry);
         for target in &self.targets {
