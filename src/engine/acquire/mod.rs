@@ -4,6 +4,7 @@
 //! by its [record](crate::engine::reentry::record).
 
 pub mod deadlock;
+mod options;
 mod owner;
 mod strategy;
 pub mod table;
@@ -16,7 +17,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout};
 
-pub use strategy::{Acquire, LockOptions};
+pub use options::LockOptions;
+pub use strategy::Acquire;
 
 use super::local::claim::Claim;
 use super::reentry::call_stack::CallStack;

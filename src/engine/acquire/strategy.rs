@@ -6,31 +6,17 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 
+use super::options::LockOptions;
 use super::table::{LockEntry, QueueKey};
-use crate::engine::lease::owned::{OwnedTicket, PositionCallback, Wait};
+use crate::engine::lease::owned::{OwnedTicket, Wait};
 use crate::engine::local::claim::Claim;
 use crate::engine::local::queue::Permit;
 use crate::error::LockError;
 use crate::owner::Owner;
-use crate::protocol::{Kind, Operation, TicketTags};
+use crate::protocol::{Kind, Operation};
 
 /// `Ok(None)` means that the lock was still held by others at the deadline.
 pub(super) type ClaimResult = Result<Option<Claim>, LockError>;
-
-/// How the caller wants to hold a lock.
-#[derive(Clone)]
-pub struct LockOptions {
-    pub kind: Kind,
-    /// The number of semaphore permits.
-    pub weight: u32,
-    /// Overrides the client's lease.
-    pub lease: Option<Duration>,
-    /// Rules out sharing the ticket with other tasks, even of the same owner.
-    pub is_dedicated: bool,
-    pub max_hold: Option<Duration>,
-    pub on_wait: Option<Arc<PositionCallback>>,
-    pub tags: TicketTags,
-}
 
 #[derive(Clone, Copy)]
 enum Strategy {
@@ -51,23 +37,6 @@ pub struct Acquire<'a> {
     pub(super) options: &'a LockOptions,
     pub owner: Option<Owner>,
     strategy: Strategy,
-}
-
-impl LockOptions {
-    pub fn new(kind: Kind) -> Self {
-        Self {
-            kind,
-            weight: 1,
-            lease: None,
-            is_dedicated: false,
-            max_hold: None,
-            on_wait: None,
-            tags: TicketTags {
-                is_fair: kind == Kind::Fair,
-                ..TicketTags::default()
-            },
-        }
-    }
 }
 
 impl<'a> Acquire<'a> {

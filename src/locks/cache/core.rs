@@ -1,7 +1,6 @@
 //! The state that the clones of a cache share, and the ways in which entries come and go.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 use tokio::time::Instant;
@@ -9,29 +8,17 @@ use tokio::time::Instant;
 use super::eviction::Displaced;
 use super::flight::{FlightLeader, Flights, Loaded};
 use super::metrics::{Metrics, Removal};
+use super::options::Options;
 use super::read_lock::Protection;
 use super::refresh::Refreshes;
 use super::store::{Entry, Store};
 use super::weigher::Weigher;
 use crate::engine::{
     EndedEntries, Generations, LockEntry, LockTable, Session, Ticket, Validity, Volumes,
-    cache_timing, renew_entries,
+    renew_entries,
 };
-use crate::locks::lock::Lock;
 use crate::owner::Owner;
-use crate::protocol::Feature;
 use crate::sync::atomic::AtomicBool;
-
-/// The settings of one handle.
-#[derive(Clone, Copy, Default)]
-pub struct Options {
-    pub lease: Option<Duration>,
-    pub max_age: Option<Duration>,
-    /// By the clock that leases are measured with.
-    pub loaded_after: Option<Instant>,
-    pub refresh_after: Option<Duration>,
-    pub read_through_after: Option<Duration>,
-}
 
 /// What the clones of a cache share.
 pub struct Core<T> {
@@ -82,94 +69,6 @@ pub enum Locks {
 
 /// The task that frees invalidated values.
 struct Sweeper(AbortHandle);
-
-impl Options {
-    pub fn apply(&self, lock: Lock) -> Lock {
-        match self.lease {
-            Some(length) => lock.lease(length),
-            None => lock,
-        }
-    }
-
-    /// Returns the lease that the application has chosen, for this cache or else for its client.
-    pub fn chosen_lease(&self, session: &Session) -> Duration {
-        self.lease.unwrap_or(session.config.lease)
-    }
-
-    /// Returns for how long the cache's holds outlast a crash. The default is short, since losing one
-    /// only costs a request or a load.
-    pub fn hold_lease(&self, session: &Session) -> Duration {
-        match self.lease {
-            None if session.capabilities().supports(Feature::PerLockLeases) => {
-                cache_timing::default_lease(session.config.lease)
-            }
-            _ => self.chosen_lease(session),
-        }
-    }
-
-    /// Returns for how long a load may block a writer.
-    pub fn load_limit(&self, session: &Session) -> Duration {
-        match self.read_through_after {
-            Some(_) => cache_timing::read_through_load_limit(self.hold_lease(session)),
-            None => cache_timing::load_limit(self.chosen_lease(session)),
-        }
-    }
-
-    /// Returns for how long a call waits for other callers and clients.
-    pub fn timeout(&self, session: &Session) -> Duration {
-        cache_timing::lookup_timeout(self.chosen_lease(session))
-    }
-
-    /// Tightens `loaded_after`. `instant` is by tokio's clock, which falls behind during a suspend.
-    pub fn require_load_after(&mut self, instant: Instant, session: &Session) {
-        // In this order, a delay between the two readings can only make the bound stricter.
-        let (now, lease_now) = (Instant::now(), session.backend.clock()());
-        let bound = match lease_now.checked_duration_since(now) {
-            Some(ahead) => instant.checked_add(ahead),
-            None => instant.checked_sub(now - lease_now),
-        };
-        self.loaded_after = self.loaded_after.max(bound.or(Some(instant)));
-    }
-
-    /// Returns whether `loaded_after` rules out a load. One in the same tick may have come first.
-    #[inline]
-    pub fn is_too_early(&self, loaded_at: Instant) -> bool {
-        self.loaded_after.is_some_and(|bound| loaded_at <= bound)
-    }
-
-    /// Returns how much longer `entry` is young enough.
-    pub fn time_left<T>(&self, entry: &Entry<T>) -> Duration {
-        if self.is_too_early(entry.loaded_at) {
-            return Duration::ZERO;
-        }
-        self.max_age.map_or(Duration::MAX, |max_age| {
-            max_age.saturating_sub(entry.read.ticket.now() - entry.loaded_at)
-        })
-    }
-
-    pub fn status<T>(&self, entry: &Entry<T>) -> Validity {
-        self.status_at(entry, entry.read.ticket.now())
-    }
-
-    /// Returns whether a hit on `entry` should start a refresh.
-    pub fn is_due<T>(&self, entry: &Entry<T>, now: Instant) -> bool {
-        self.refresh_after.is_some_and(|limit| {
-            let age = now - entry.loaded_at;
-            age >= limit && entry.backoff.is_over(age)
-        })
-    }
-
-    #[inline]
-    pub fn status_at<T>(&self, entry: &Entry<T>, now: Instant) -> Validity {
-        match entry.read.ticket.validity_at(now) {
-            Validity::Invalid => Validity::Invalid,
-            _ if self.max_age.is_some_and(|age| now - entry.loaded_at >= age) => Validity::Invalid,
-            _ if self.is_too_early(entry.loaded_at) => Validity::Invalid,
-            _ if !entry.generation.is_current_at(now) => Validity::Lapsed,
-            validity => validity,
-        }
-    }
-}
 
 impl Locks {
     pub fn entry(&self, key: &str) -> Arc<LockEntry> {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
-use super::core::{Core, Options};
+use super::core::Core;
 use super::flight::{self, FlightLeader, Loaded, Outcome, SharedError, Started};
 use super::load::LoadScope;
+use super::options::Options;
 use super::read_lock::Protection;
 use crate::engine::Load;
 use crate::engine::cache_timing::WRITER_HEAD_START;

@@ -8,8 +8,9 @@ use std::task::Poll;
 use futures_util::future::{BoxFuture, join};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::core::{LockSource, Options};
+use super::core::LockSource;
 use super::job::PerKey;
+use super::options::Options;
 use super::read_lock::{Protection, ReadLock};
 use crate::engine::cache_timing::{LOAD_CHECK_INTERVAL, SLOW_LOAD};
 use crate::engine::{Call, CallKind, CallStack, GuardView, Load, send_heartbeats};

@@ -11,11 +11,12 @@ use futures_util::TryFutureExt;
 use smallvec::smallvec;
 use tracing::Instrument;
 
-use super::core::{Core, Options};
+use super::core::Core;
 use super::error::LoadError;
 use super::flight::{FlightLeader, SharedError};
 use super::job::{LoadJob, Values};
 use super::miss::{Miss, Next};
+use super::options::Options;
 use crate::engine::CallStack;
 use crate::error::LockError;
 

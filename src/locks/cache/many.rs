@@ -14,12 +14,13 @@ use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
 use tokio::time::Instant;
 
 use super::access::Access;
-use super::core::{Core, Options};
+use super::core::Core;
 use super::error::LoadError;
 use super::flight::{self, FlightLeader, Participant, SharedError};
 use super::job::{LoadJob, LoadKey, PerKey, Values};
 use super::limits::LookupLimits;
 use super::miss::{Miss, Next, Waited};
+use super::options::Options;
 use super::read_lock::Protection;
 use crate::error::LockError;
 use crate::locks::validate::{self, MAX_NAMES};

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::access::Access;
-use super::core::{Core, Locks, Options};
+use super::core::{Core, Locks};
 use super::cycle;
 use super::flight::{self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError};
 use super::follow::{FollowResult, Follower};
 use super::job::LoadKey;
 use super::limits::{GiveUp, LookupLimits};
+use super::options::Options;
 use super::read_lock::{Protection, ReadLock};
 use crate::engine::{CallStack, Load, LockEntry};
 use crate::error::{LockError, TimeoutCause};

@@ -6,7 +6,8 @@ use futures_util::future::BoxFuture;
 use smallvec::smallvec;
 use tokio::time::{Instant, sleep};
 
-use super::core::{LockSource, Locks, Options};
+use super::core::{LockSource, Locks};
+use super::options::Options;
 use crate::engine::{
     Acquire, CacheLease, CallStack, Claim, Covered, CoveredRead, Generation, GuardPart, GuardView,
     LockEntry, LockOptions, OwnedTicket, Priority, RETRY_DELAY, is_unbroken,

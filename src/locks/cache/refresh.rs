@@ -23,11 +23,12 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::core::{Core, LockSource, Options};
+use super::core::{Core, LockSource};
 use super::job::{PerKey, Values};
 use super::load::LoadScope;
 use super::many::MAX_CONCURRENT_ATTEMPTS;
 use super::metrics::Refreshed;
+use super::options::Options;
 use super::read_lock::{Protection, ReadLock};
 use super::store::Entry;
 use crate::engine::cache_timing::{SLOW_LOAD, WRITER_HEAD_START};

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::core::{Core, Locks, Options};
+use super::core::{Core, Locks};
 use super::error::LoadError;
+use super::options::Options;
 use crate::engine::LockEntry;
 use crate::error::LockError;
 use crate::locks::lock::Lock;
