@@ -119,7 +119,7 @@ impl BackendKind {
     /// Returns whether nothing listens at any address of a URL's `hosts`.
     #[cfg(feature = "network")]
     pub async fn is_refused_by_all(self, hosts: &[String]) -> bool {
-        use crate::url::{Endpoint, Topology::Sentinel, default_port};
+        use crate::url::{Address, Topology::Sentinel, default_port};
 
         let port = match self {
             Self::Redis(Sentinel, _) | Self::Redisson(Sentinel, _) => default_port::SENTINEL,
@@ -131,7 +131,7 @@ impl BackendKind {
             Self::Memory => return false,
         };
         for host in hosts {
-            match Endpoint::parse(host, port) {
+            match Address::parse(host, port) {
                 Ok(host) if net::refuses_connections(&host).await => {}
                 _ => return false,
             }

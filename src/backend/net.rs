@@ -18,7 +18,7 @@ use tokio::time::timeout;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use crate::protocol::Cause;
 use crate::sync::MutexExt;
-use crate::url::{Endpoint, HostPort};
+use crate::url::{Address, HostPort};
 
 /// The head start of each address of a host over the next one.
 const ADDRESS_STAGGER: Duration = Duration::from_millis(50);
@@ -42,13 +42,9 @@ pub async fn resolve_all(address: &HostPort) -> io::Result<Vec<SocketAddr>> {
     Ok(run_detached(move || query.to_socket_addrs()).await?.collect())
 }
 
-/// An address of a SQL server.
+/// A resolved address of a SQL server.
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Peer {
-    Tcp(SocketAddr),
-    Unix(Arc<Path>),
-}
+pub type Peer = Address<SocketAddr>;
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 impl Peer {
@@ -66,21 +62,21 @@ pub async fn connect_unix(path: &Path) -> io::Result<tokio::net::UnixStream> {
     tokio::net::UnixStream::connect(path).await
 }
 
-/// Spares callers a conditional: [`Endpoint::parse`] has already rejected the path.
+/// Spares callers a conditional: [`Address::parse`] has already rejected the path.
 #[cfg(not(unix))]
 pub async fn connect_unix(_: &Path) -> io::Result<TcpStream> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Returns whether every address of a host rejects a connection.
-pub async fn refuses_connections(host: &Endpoint) -> bool {
+pub async fn refuses_connections(host: &Address) -> bool {
     let refuses = async {
         match host {
-            Endpoint::Tcp(host) => match resolve_all(host).await {
+            Address::Tcp(host) => match resolve_all(host).await {
                 Ok(addresses) => connect_to_any(&addresses).await.is_err(),
                 Err(_) => false,
             },
-            Endpoint::Unix(path) => connect_unix(path).await.is_err(),
+            Address::Unix(path) => connect_unix(path).await.is_err(),
         }
     };
     timeout(REFUSAL_TIMEOUT, refuses).await.unwrap_or(false)

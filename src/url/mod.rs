@@ -10,12 +10,12 @@
 //! Start at [`Url::parse`]. [`cleanup`] removes what copying adds to a URL, and [`dialects`]
 //! translates the forms of other clients, so that a backend sees only one spelling.
 
+#[cfg(feature = "network")]
+mod address;
 mod cleanup;
 #[cfg(feature = "network")]
 pub mod default_port;
 mod dialects;
-#[cfg(feature = "network")]
-mod endpoint;
 mod irrelevant;
 mod scheme;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -28,9 +28,9 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
-pub use cleanup::clean;
 #[cfg(feature = "network")]
-pub use endpoint::Endpoint;
+pub use address::Address;
+pub use cleanup::clean;
 pub use scheme::{BackendKind, Topology, Transport};
 
 use crate::duration::{self, WrittenDuration};

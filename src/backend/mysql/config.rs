@@ -10,7 +10,7 @@ use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::BackendError;
-use crate::url::{Endpoint, Url, default_port};
+use crate::url::{Address, Url, default_port};
 
 const DEFAULT_PORT: u16 = default_port::MYSQL;
 const DEFAULT_USER: &str = "root";
@@ -20,7 +20,7 @@ const FIRST_REJECTION_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_REJECTION_PAUSE: Duration = Duration::from_secs(60);
 
 pub struct Config {
-    pub hosts: Vec<Endpoint>,
+    pub hosts: Vec<Address>,
     pub database: String,
     pub user: String,
     pub password: Option<PasswordSource>,
@@ -59,11 +59,11 @@ impl Config {
             url.rename_option(&format!("ssl_{name}"), name);
         }
         let ssl_mode = SslMode::from_url(url)?;
-        let hosts = url.hosts.iter().map(|host| Endpoint::parse(host, DEFAULT_PORT));
+        let hosts = url.hosts.iter().map(|host| Address::parse(host, DEFAULT_PORT));
         let hosts: Vec<_> = hosts.collect::<Result<_, _>>()?;
         let requires_tls = matches!(ssl_mode, Some(SslMode::Required | SslMode::Verified))
             || url.has_tls_options();
-        if requires_tls && hosts.iter().any(|host| matches!(host, Endpoint::Unix(_))) {
+        if requires_tls && hosts.iter().any(|host| matches!(host, Address::Unix(_))) {
             return Err(ConnectError::invalid(
                 "the MySQL driver cannot use TLS over a Unix socket \
                  (remove the URL's TLS options, or connect over TCP)",

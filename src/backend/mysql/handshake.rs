@@ -13,7 +13,7 @@ use super::{previous_session, schema};
 use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::net::Peer;
 use crate::protocol::{BackendError, Result};
-use crate::url::Endpoint;
+use crate::url::Address;
 
 /// The server's code for a wrong user or password.
 const ACCESS_DENIED: u16 = 1045;
@@ -35,7 +35,7 @@ impl From<BackendError> for OpenError {
 
 pub async fn open(
     config: &Config,
-    host: &Endpoint,
+    host: &Address,
     address: &Peer,
 ) -> Result<Connection, OpenError> {
     let started = Instant::now();
@@ -79,7 +79,7 @@ async fn configure(connection: &mut Connection, config: &Config) -> Result<(), O
     Ok(schema::require_supported_server(&version)?)
 }
 
-async fn authenticate(config: &Config, host: &Endpoint, address: &Peer) -> Result<Conn> {
+async fn authenticate(config: &Config, host: &Address, address: &Peer) -> Result<Conn> {
     if let Some(error) = config.rejections.recent(address) {
         return Err(error);
     }

@@ -22,7 +22,7 @@ use super::worker::Worker;
 use crate::backend::history::ConnectionHistory;
 use crate::backend::net::{self, AddressRotation, Peer};
 use crate::protocol::{BackendError, Closer, Event, Result};
-use crate::url::{Endpoint, HostPort};
+use crate::url::{Address, HostPort};
 
 /// How long a request waits for a connection attempt in progress.
 const CONNECTION_WAIT: Duration = Duration::from_millis(500);
@@ -166,7 +166,7 @@ struct Primary {
 impl Primary {
     async fn open(
         config: &Config,
-        host: &Endpoint,
+        host: &Address,
         address: &Peer,
         has_alternatives: bool,
     ) -> Result<Self, OpenError> {
@@ -187,7 +187,7 @@ async fn find_primary(config: &mut Config, rotation: &AddressRotation) -> Result
         config.hosts.rotate_left(1);
         let mut has_alternatives = config.hosts.len() > 1;
         let addresses = match &host {
-            Endpoint::Tcp(host) => {
+            Address::Tcp(host) => {
                 let addresses = resolve(config, host).await.unwrap_or_else(|error| {
                     failures.push(error);
                     Vec::new()
@@ -195,7 +195,7 @@ async fn find_primary(config: &mut Config, rotation: &AddressRotation) -> Result
                 has_alternatives |= galera::are_several_servers(&addresses);
                 rotation.sort(addresses).into_iter().map(Peer::Tcp).collect()
             }
-            Endpoint::Unix(path) => vec![Peer::Unix(path.clone())],
+            Address::Unix(path) => vec![Peer::Unix(path.clone())],
         };
         for address in addresses {
             match Primary::open(config, &host, &address, has_alternatives).await {

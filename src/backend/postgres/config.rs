@@ -9,7 +9,7 @@ use crate::backend::credentials::PasswordSource;
 use crate::backend::options::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::url::{Endpoint, Url, default_port};
+use crate::url::{Address, Url, default_port};
 
 const DEFAULT_PORT: u16 = default_port::POSTGRES;
 const DEFAULT_USER: &str = "postgres";
@@ -41,7 +41,7 @@ pub const OPTIONS: &[&str] = &[
 ];
 
 pub struct Config {
-    pub hosts: Vec<Endpoint>,
+    pub hosts: Vec<Address>,
     /// The parameters of the startup handshake, except for the password and TLS.
     pub startup: tokio_postgres::Config,
     pub password: Option<PasswordSource>,
@@ -65,7 +65,7 @@ impl Config {
         let hosts: Vec<_> = url
             .hosts
             .iter()
-            .map(|host| Endpoint::parse(host, DEFAULT_PORT))
+            .map(|host| Address::parse(host, DEFAULT_PORT))
             .collect::<Result<_, _>>()?;
         if url.path.len() != 1 {
             return Err(ConnectError::invalid(

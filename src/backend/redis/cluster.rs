@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::config::{Address, ServerConfig};
+use super::config::ServerConfig;
 use super::connection::{Connection, ConnectionEvent, Listener, not_connected};
 use super::error::SLOT_NOT_SERVED;
 use super::keys::hash_slot;
@@ -21,7 +21,7 @@ use crate::protocol::{BackendError, Cause, Result, Strings};
 use crate::runtime;
 use crate::runtime::try_join_all;
 use crate::sync::MutexExt;
-use crate::url::HostPort;
+use crate::url::{Address, HostPort};
 
 const LAST_SLOT: u16 = 16383;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);

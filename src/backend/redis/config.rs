@@ -1,6 +1,5 @@
 //! Server addresses and credentials, parsed from a URL.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use crate::protocol::CloseSignal;
 use crate::telemetry::FullServerLog;
 #[cfg(feature = "any-tls")]
 use crate::tls::TlsOptions;
-use crate::url::{HostPort, Topology, Transport, Url, default_port, fixed_password};
+use crate::url::{Address, HostPort, Topology, Transport, Url, default_port, fixed_password};
 
 /// How long a server may go without replying, not counting latency, before it counts as
 /// unavailable. The connection policy decides when its socket is closed.
@@ -86,13 +85,6 @@ pub struct SentinelConfig {
     pub sentinels: Vec<ServerConfig>,
     /// The name under which the Sentinels monitor the primary.
     pub group: String,
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Address {
-    Tcp(HostPort),
-    #[cfg(unix)]
-    Unix(std::path::PathBuf),
 }
 
 impl ServerConfig {
@@ -226,7 +218,9 @@ fn take_standalone_address(url: &mut Url, transport: Transport) -> Result<Addres
         #[cfg(unix)]
         (Transport::Unix, []) if !url.path.is_empty() => {
             let segments = std::mem::take(&mut url.path);
-            Ok(Address::Unix(format!("/{}", segments.join("/")).into()))
+            Ok(Address::Unix(
+                std::path::PathBuf::from(format!("/{}", segments.join("/"))).into(),
+            ))
         }
         (Transport::Tcp | Transport::Tls, [host]) => {
             HostPort::parse(host, DEFAULT_PORT).map(Address::Tcp)
@@ -263,15 +257,5 @@ impl Address {
             .iter()
             .map(|host| HostPort::parse(host, default_port).map(Self::Tcp))
             .collect()
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        match self {
-            Self::Tcp(address) => address.fmt(f),
-            #[cfg(unix)]
-            Self::Unix(path) => path.display().fmt(f),
-        }
     }
 }

@@ -1,21 +1,13 @@
 //! The one address of a server that a connection uses.
 
-#![cfg_attr(
-    not(unix),
-    allow(irrefutable_let_patterns, reason = "there is only TCP")
-)]
-
 use std::io;
 use std::net::SocketAddr;
 
-use super::config::{Address, ServerConfig};
+use super::config::ServerConfig;
 use crate::backend::net::AddressRotation;
+use crate::url::Address;
 
-pub enum Endpoint {
-    Tcp(TcpEndpoint),
-    #[cfg(unix)]
-    Unix(std::path::PathBuf),
-}
+pub type Endpoint = Address<TcpEndpoint>;
 
 /// Moves its address to the back of the rotation on drop, because a connection or an attempt that
 /// has ended has usually failed.
@@ -29,7 +21,6 @@ pub struct TcpEndpoint {
 impl Endpoint {
     pub async fn resolve(config: &ServerConfig) -> io::Result<Self> {
         Ok(match &config.address {
-            #[cfg(unix)]
             Address::Unix(path) => Self::Unix(path.clone()),
             Address::Tcp(host) => Self::Tcp(TcpEndpoint {
                 host: host.host.clone(),

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::config::{Address, ServerConfig};
+use super::config::ServerConfig;
 use crate::protocol::CloseSignal;
+use crate::url::Address;
 
 /// What the client knew about its servers.
 #[derive(Clone, Default)]

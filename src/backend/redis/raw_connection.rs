@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::config::{Address, CONNECT_TIMEOUT, ServerConfig};
+use super::config::{CONNECT_TIMEOUT, ServerConfig};
 use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
 use super::error::{CLUSTER_DOWN, UNSUPPORTED_VERSION, classify, explain_refused_wait};
@@ -21,6 +21,7 @@ use crate::backend::credentials::{Credentials, PasswordSource};
 use crate::protocol::{BackendError, Cause, Result, Strings};
 use crate::runtime::{self, send_now};
 use crate::sync::MutexExt;
+use crate::url::Address;
 
 /// Extra time to read a reply that arrived while this process was busy or paused.
 const READ_GRACE: Duration = Duration::from_millis(100);

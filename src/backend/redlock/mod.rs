@@ -16,10 +16,10 @@ use std::sync::Arc;
 use self::quorum::Quorum;
 use super::options::BackendOptions;
 use super::redis::RedisBackend;
-use super::redis::config::{Address, DEFAULT_PORT, ServerConfig};
+use super::redis::config::{DEFAULT_PORT, ServerConfig};
 use crate::error::ConnectError;
 use crate::protocol::BackendHandle;
-use crate::url::{Transport, Url};
+use crate::url::{Address, Transport, Url};
 
 const MIN_SERVERS: usize = 3;
 

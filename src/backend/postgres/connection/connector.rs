@@ -22,7 +22,7 @@ use crate::backend::postgres::routing::on_primary;
 use crate::backend::postgres::{keys, schema};
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
-use crate::url::Endpoint;
+use crate::url::Address;
 
 /// The head start of each host or address over the next one.
 const STAGGER: Duration = Duration::from_millis(100);
@@ -76,14 +76,14 @@ impl Connector {
     }
 
     /// Races whole handshakes, because a name can resolve to both the primary and its standbys.
-    async fn try_host(&self, host: &Endpoint) -> Result<(Session, SessionInfo)> {
+    async fn try_host(&self, host: &Address) -> Result<(Session, SessionInfo)> {
         let lookup = async {
             match host {
-                Endpoint::Tcp(host) => net::resolve_all(host)
+                Address::Tcp(host) => net::resolve_all(host)
                     .await
                     .map(|addresses| addresses.into_iter().map(Peer::Tcp).collect())
                     .map_err(|error| BackendError::transient(error.to_string())),
-                Endpoint::Unix(path) => Ok(vec![Peer::Unix(path.clone())]),
+                Address::Unix(path) => Ok(vec![Peer::Unix(path.clone())]),
             }
         };
         let addresses = within(self.config.connect_timeout(), lookup).await?;

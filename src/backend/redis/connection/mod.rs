@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use self::supervisor::Supervisor;
-use super::config::{Address, Discovery, RESPONSE_TIMEOUT, ServerConfig};
+use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Message;
 use super::handshake::Loading;
 use super::raw_connection::RawConnection;
@@ -27,6 +27,7 @@ use crate::protocol::{BackendError, Cause, CloseSignal, Result, ServerInfo, Stri
 use crate::runtime;
 use crate::sync::MutexExt;
 use crate::telemetry::FullServerLog;
+use crate::url::Address;
 
 /// Replaces a reply in a batch that too few replicas have acknowledged. The reason follows.
 pub const UNREPLICATED: &str = "unreplicated ";

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
 use crate::backend::redis::cluster_state;
-use crate::backend::redis::config::{Address, Discovery, RESPONSE_TIMEOUT, ServerConfig};
+use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
 use crate::backend::redis::error::{CLUSTER_DOWN, SLOT_NOT_SERVED};
 use crate::backend::redis::handshake::{self, HELLO, Loading};
@@ -26,6 +26,7 @@ use crate::backend::redis::reauthenticate::keep_authenticated;
 use crate::backend::redis::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
+use crate::url::Address;
 
 /// How often the server's role is checked, unless a probe comes first.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);

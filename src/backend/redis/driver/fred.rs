@@ -381,7 +381,11 @@ fn build_client(
 fn target(settings: &ServerConfig, endpoint: &Endpoint) -> config::ServerConfig {
     match endpoint {
         #[cfg(unix)]
-        Endpoint::Unix(path) => config::ServerConfig::Unix { path: path.clone() },
+        Endpoint::Unix(path) => config::ServerConfig::Unix {
+            path: path.to_path_buf(),
+        },
+        #[cfg(not(unix))]
+        Endpoint::Unix(_) => unreachable!("the URL was rejected on this system"),
         Endpoint::Tcp(endpoint) => tcp_target(settings, endpoint),
     }
 }

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::pubsub::{Message, subscribe_command};
 use crate::backend::credentials::Credentials;
+use crate::backend::net::connect_unix;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
@@ -50,9 +51,8 @@ impl Driver {
         let info = &connection_info(server, credentials);
         let to_text = |error| io_error_text(&error);
         match endpoint {
-            #[cfg(unix)]
             Endpoint::Unix(path) => {
-                let stream = tokio::net::UnixStream::connect(path).await;
+                let stream = connect_unix(path).await;
                 Self::handshake(stream.map_err(to_text)?, info, channels).await
             }
             Endpoint::Tcp(endpoint) => {

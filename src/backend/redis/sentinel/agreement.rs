@@ -9,8 +9,9 @@
 use tracing::{info, warn};
 
 use super::reports::{Dissent, Reports, STABLE_AFTER};
-use crate::backend::redis::config::{Address, SentinelConfig};
+use crate::backend::redis::config::SentinelConfig;
 use crate::protocol::BackendError;
+use crate::url::Address;
 
 pub struct AgreementLog {
     sentinels: Vec<LoggedSentinel>,

@@ -21,13 +21,14 @@ use self::agreement::AgreementLog;
 pub use self::diagnose::diagnose;
 use self::reader::ViewReader;
 use self::reports::{Reports, View};
-use super::config::{Address, SentinelConfig, ServerConfig};
+use super::config::{SentinelConfig, ServerConfig};
 use super::driver::CONNECT_TIMEOUT;
 use super::raw_connection::RawConnection;
 use crate::backend::credentials::{PasswordSource, TrailingWhitespace};
 use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime::join_all;
 use crate::sync::MutexExt;
+use crate::url::Address;
 
 /// How long the first reply waits for those of the other Sentinels.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);

@@ -8,11 +8,10 @@ use tokio::time::Instant;
 
 use super::reports::View;
 use super::{POLL_INTERVAL, within};
-use crate::backend::redis::config::Address;
 use crate::backend::redis::driver::CONNECT_TIMEOUT;
 use crate::backend::redis::raw_connection::RawConnection;
 use crate::protocol::{BackendError, Cause, Result};
-use crate::url::HostPort;
+use crate::url::{Address, HostPort};
 
 pub struct ViewReader<'a> {
     group: &'a str,

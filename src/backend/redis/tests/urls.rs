@@ -1,9 +1,9 @@
 //! Parsing Redis URLs.
 
 use crate::backend::BackendOptions;
-use crate::backend::redis::config::{Address, ServerConfig};
+use crate::backend::redis::config::ServerConfig;
 use crate::error::ConnectError;
-use crate::url::{BackendKind, HostPort, Url};
+use crate::url::{Address, BackendKind, HostPort, Url};
 
 fn parse(text: &str) -> Result<ServerConfig, ConnectError> {
     let mut url = Url::parse(text)?;
@@ -24,7 +24,7 @@ fn parses_address_database_and_credentials() {
             port,
         })
     };
-    let unix = |path: &str| Address::Unix(path.into());
+    let unix = |path: &str| Address::Unix(std::path::Path::new(path).into());
     for (url, address, database, credentials) in [
         ("redis://h", tcp("h", 6379), None, None),
         ("redis://h/", tcp("h", 6379), None, None),

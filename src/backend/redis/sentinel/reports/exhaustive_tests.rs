@@ -74,7 +74,6 @@ impl Reply {
 fn server_at(address: &Address) -> Server {
     match address {
         Address::Tcp(tcp) => tcp.port,
-        #[cfg(unix)]
         Address::Unix(_) => unreachable!("Sentinels report TCP addresses"),
     }
 }

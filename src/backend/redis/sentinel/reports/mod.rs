@@ -30,8 +30,8 @@ mod tests;
 
 use std::cmp::{Ordering, Reverse};
 
-use crate::backend::redis::config::Address;
 use crate::protocol::{BackendError, Result};
+use crate::url::Address;
 
 /// How often each Sentinel of a majority must repeat its report. That takes at least two poll
 /// intervals, and Sentinels send each other their configuration once in each.

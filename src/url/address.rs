@@ -1,4 +1,4 @@
-//! One of a URL's hosts, which on PostgreSQL and MySQL can be a Unix socket.
+//! Where a server listens: on TCP, or on a Unix socket.
 
 use std::fmt;
 use std::path::Path;
@@ -7,13 +7,15 @@ use std::sync::Arc;
 use super::HostPort;
 use crate::error::ConnectError;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Endpoint {
-    Tcp(HostPort),
+/// `T` is the TCP address: as a URL names it by default, or else as it was resolved.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Address<T = HostPort> {
+    Tcp(T),
+    /// Every parser rejects it on a system without Unix sockets.
     Unix(Arc<Path>),
 }
 
-impl Endpoint {
+impl Address {
     /// Parses the absolute path of a socket, or else a [`HostPort`].
     pub fn parse(text: &str, default_port: u16) -> Result<Self, ConnectError> {
         if !text.starts_with('/') {
@@ -49,7 +51,7 @@ fn check_socket_path(_: &str) -> Result<(), ConnectError> {
     ))
 }
 
-impl fmt::Display for Endpoint {
+impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
             Self::Tcp(address) => write!(f, "{address}"),
