@@ -1,6 +1,5 @@
 //! The trait that every backend implements.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +7,13 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use super::Check;
 use super::capabilities::{Capabilities, Feature};
 use super::error::Result;
 use super::inspect::{LockInfo, TicketInfo};
 use super::pending::PendingReply;
 use super::reply::{Event, Reply};
 use super::request::{Operation, Request};
-use super::{Check, TicketAlphabet};
 use crate::clock::{self, Clock};
 
 /// An opened backend and the stream of its events.
@@ -99,35 +98,9 @@ pub trait Backend: Send + Sync + 'static {
     /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].
     fn probe(&self) {}
 
-    /// Returns whether waiters must poll, because the backend sends no handoff events.
-    fn needs_polling(&self) -> bool {
-        false
-    }
-
-    /// Returns whether each name's recheck costs a request, and [`Request::is_relaxed`] is honored.
-    fn prefers_relaxed_rechecks(&self) -> bool {
-        false
-    }
-
-    /// Returns how many waiters at the front of a queue always recheck, or `None` if all do. The others
-    /// rely on [`queue_idle_time`](Self::queue_idle_time), so any waiter's request must serve the whole queue.
-    fn backoff_threshold(&self) -> Option<NonZeroU32> {
-        None
-    }
-
     /// Returns how long ago any waiter for `name` sent a request, or `None` if that is unknown.
     async fn queue_idle_time(&self, _name: &str) -> Result<Option<Duration>> {
         Ok(None)
-    }
-
-    /// Returns whether the backend can send [`Event::PrimaryChanged`].
-    fn can_change_primary(&self) -> bool {
-        false
-    }
-
-    /// Returns whether locks can be on different servers, now or after a resharding.
-    fn is_sharded(&self) -> bool {
-        false
     }
 
     /// Returns whether one server stores both locks, as far as the client knows.
@@ -135,25 +108,10 @@ pub trait Backend: Send + Sync + 'static {
         true
     }
 
-    /// Returns how long a holder may take to hear of a waiter, beyond the time in transit.
-    fn event_delay(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    /// Returns whether a waiter's recheck repeats [`Event::Contended`]. Otherwise only a renewal makes
-    /// up for one that was lost.
-    fn repeats_contention_events(&self) -> bool {
-        true
-    }
-
     /// Returns whether the client has used most of the room that the backend has for its tickets.
     /// Caches then stop growing, which leaves the rest to locks.
     fn is_near_quota(&self) -> bool {
         false
-    }
-
-    fn ticket_alphabet(&self) -> TicketAlphabet {
-        TicketAlphabet::Base64
     }
 
     /// Checks connectivity and permissions by revoking a ticket that does not exist.

@@ -1,5 +1,9 @@
-//! What a backend supports beyond exclusive, fair and read/write locks.
+//! The facts about a backend that do not change once it has connected.
 
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use super::TicketAlphabet;
 use super::error::{BackendError, Result};
 
 /// An optional part of the protocol.
@@ -43,9 +47,45 @@ pub struct Capabilities {
     pub features: &'static [Feature],
     /// The most requests that one `Backend::renew_batch` call accepts.
     pub renewal_batch_size: usize,
+    pub ticket_alphabet: TicketAlphabet,
+
+    /// Waiters must poll, because the backend sends no handoff events.
+    pub needs_polling: bool,
+    /// Each name's recheck costs a request, and `Request::is_relaxed` is honored.
+    pub prefers_relaxed_rechecks: bool,
+    /// How many waiters at the front of a queue always recheck, or `None` if all do. The others poll
+    /// `Backend::queue_idle_time`, so any waiter's request must serve the whole queue.
+    pub backoff_threshold: Option<NonZeroU32>,
+
+    /// How long it may take until a holder learns of a waiter, beyond the time in transit.
+    pub event_delay: Duration,
+    /// A waiter's recheck repeats `Event::Contended`. Otherwise only a renewal makes up for a lost one.
+    pub repeats_contention_events: bool,
+
+    /// The backend can send `Event::PrimaryChanged`.
+    pub can_change_primary: bool,
+    /// Locks can be on different servers, now or after a resharding.
+    pub is_sharded: bool,
 }
 
 impl Capabilities {
+    /// Describes a backend on one server that sends events, and that batches nothing.
+    pub const fn new(name: &'static str, features: &'static [Feature]) -> Self {
+        Self {
+            name,
+            features,
+            renewal_batch_size: 1,
+            ticket_alphabet: TicketAlphabet::Base64,
+            needs_polling: false,
+            prefers_relaxed_rechecks: false,
+            backoff_threshold: None,
+            event_delay: Duration::ZERO,
+            repeats_contention_events: true,
+            can_change_primary: false,
+            is_sharded: false,
+        }
+    }
+
     pub fn supports(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }

@@ -17,7 +17,7 @@ const NAMES_ON_CLUSTER: usize = 64;
 const MAX_CACHE_BYTES: usize = 480;
 
 pub fn lock_names(backend: &dyn Backend, cache: &str) -> impl Iterator<Item = String> {
-    let count = if backend.is_sharded() {
+    let count = if backend.capabilities().is_sharded {
         NAMES_ON_CLUSTER
     } else {
         1

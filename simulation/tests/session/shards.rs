@@ -1,6 +1,5 @@
 //! A [`Backend`] that spreads names over several others, as a cluster does.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +49,7 @@ impl Backend for Shards {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             renewal_batch_size: 1,
+            is_sharded: true,
             ..self.0[0].capabilities()
         }
     }
@@ -62,20 +62,8 @@ impl Backend for Shards {
         self.of(name).is_connected()
     }
 
-    fn backoff_threshold(&self) -> Option<NonZeroU32> {
-        self.0[0].backoff_threshold()
-    }
-
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
         self.of(name).queue_idle_time(name).await
-    }
-
-    fn can_change_primary(&self) -> bool {
-        true
-    }
-
-    fn is_sharded(&self) -> bool {
-        true
     }
 
     fn is_same_shard(&self, name: &str, other: &str) -> bool {

@@ -2,7 +2,6 @@
 //! Apart from those faults, calls arrive in order, and so do events. Requests that are in flight
 //! together may arrive as one batch, which then shares each fault.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
 use crate::node::{Connection, EventInFlight, Node};
+use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Feature, FencedWrite, LockInfo, Operation,
     Reply, Request, Result, codec,
@@ -24,22 +24,24 @@ use crate::protocol::{
 use crate::scripts::ScriptCall;
 use crate::{SECOND, one_in, up_to};
 
+const FEATURES: &[Feature] = &[
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::CountingSemaphores,
+    Feature::KeptHolds,
+    Feature::RemoteReentry,
+    Feature::Assign,
+    Feature::PerLockLeases,
+    Feature::Transfer,
+    Feature::Resize,
+    Feature::ContentionEvents,
+    Feature::FencedValues,
+];
+
 pub const CAPABILITIES: Capabilities = Capabilities {
-    name: "simulated",
-    features: &[
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::CountingSemaphores,
-        Feature::KeptHolds,
-        Feature::RemoteReentry,
-        Feature::Assign,
-        Feature::PerLockLeases,
-        Feature::Transfer,
-        Feature::Resize,
-        Feature::ContentionEvents,
-        Feature::FencedValues,
-    ],
-    renewal_batch_size: 1,
+    backoff_threshold: Some(BACKOFF_THRESHOLD),
+    can_change_primary: true,
+    ..Capabilities::new("simulated", FEATURES)
 };
 
 struct SimulatedBackend {
@@ -223,7 +225,10 @@ impl SimulatedBackend {
 #[async_trait]
 impl Backend for SimulatedBackend {
     fn capabilities(&self) -> Capabilities {
-        CAPABILITIES
+        Capabilities {
+            backoff_threshold: Some(*self.node.backoff_threshold.lock().unwrap()),
+            ..CAPABILITIES
+        }
     }
 
     fn clock(&self) -> Clock {
@@ -234,16 +239,8 @@ impl Backend for SimulatedBackend {
         self.connection.is_up()
     }
 
-    fn backoff_threshold(&self) -> Option<NonZeroU32> {
-        Some(*self.node.backoff_threshold.lock().unwrap())
-    }
-
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
         self.round_trip(|| self.node.queue_idle_time(name)).await
-    }
-
-    fn can_change_primary(&self) -> bool {
-        true
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {

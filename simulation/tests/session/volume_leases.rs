@@ -55,18 +55,18 @@ struct Faulty {
 #[async_trait]
 impl Backend for Faulty {
     fn capabilities(&self) -> Capabilities {
-        self.inner.capabilities()
+        let Capabilities { name, features, .. } = self.inner.capabilities();
+        Capabilities {
+            event_delay: match self.bug {
+                Some(Bug::WriterNeverStepsAside) => COVERED_LEASE,
+                _ => self.event_delay,
+            },
+            ..Capabilities::new(name, features)
+        }
     }
 
     fn clock(&self) -> Clock {
         self.inner.clock()
-    }
-
-    fn event_delay(&self) -> Duration {
-        match self.bug {
-            Some(Bug::WriterNeverStepsAside) => COVERED_LEASE,
-            _ => self.event_delay,
-        }
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {

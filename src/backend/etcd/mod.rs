@@ -57,18 +57,16 @@ const URL_OPTIONS: &[&str] = &[
     "max_clock_skew",
 ];
 
-const CAPABILITIES: Capabilities = Capabilities {
-    name: "etcd",
-    features: &[
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::CountingSemaphores,
-        Feature::FencedValues,
-        Feature::KeptHolds,
-        Feature::ContentionEvents,
-    ],
-    renewal_batch_size: 1,
-};
+const FEATURES: &[Feature] = &[
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::CountingSemaphores,
+    Feature::FencedValues,
+    Feature::KeptHolds,
+    Feature::ContentionEvents,
+];
+
+const CAPABILITIES: Capabilities = Capabilities::new("etcd", FEATURES);
 
 const DEFAULT_PORT: u16 = default_port::ETCD;
 /// Assumed to be longer than any request can be delayed.

@@ -27,24 +27,22 @@ use crate::protocol::{
 use crate::sync::MutexExt;
 use crate::url::Url;
 
-const CAPABILITIES: Capabilities = Capabilities {
-    name: "memory",
-    features: &[
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::CountingSemaphores,
-        Feature::FencedValues,
-        Feature::KeptHolds,
-        Feature::RemoteReentry,
-        Feature::Assign,
-        Feature::PerLockLeases,
-        Feature::Transfer,
-        Feature::Resize,
-        Feature::FencedDelete,
-        Feature::ContentionEvents,
-    ],
-    renewal_batch_size: 1,
-};
+const FEATURES: &[Feature] = &[
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::CountingSemaphores,
+    Feature::FencedValues,
+    Feature::KeptHolds,
+    Feature::RemoteReentry,
+    Feature::Assign,
+    Feature::PerLockLeases,
+    Feature::Transfer,
+    Feature::Resize,
+    Feature::FencedDelete,
+    Feature::ContentionEvents,
+];
+
+const CAPABILITIES: Capabilities = Capabilities::new("memory", FEATURES);
 
 /// Opens a private server, or the shared one that the URL names.
 pub fn open(url: &Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {

@@ -56,24 +56,25 @@ use crate::protocol::{
 };
 use crate::url::Url;
 
+const FEATURES: &[Feature] = &[
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::CountingSemaphores,
+    Feature::FencedValues,
+    Feature::KeptHolds,
+    Feature::RemoteReentry,
+    Feature::Assign,
+    Feature::PerLockLeases,
+    Feature::Transfer,
+    Feature::Resize,
+    Feature::FencedDelete,
+    Feature::ContentionEvents,
+];
+
 const CAPABILITIES: Capabilities = Capabilities {
-    name: "MySQL",
-    features: &[
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::CountingSemaphores,
-        Feature::FencedValues,
-        Feature::KeptHolds,
-        Feature::RemoteReentry,
-        Feature::Assign,
-        Feature::PerLockLeases,
-        Feature::Transfer,
-        Feature::Resize,
-        Feature::FencedDelete,
-        Feature::ContentionEvents,
-    ],
-    // The worker batches requests of every kind.
-    renewal_batch_size: 1,
+    // An event is stored once, and swept if its client stays away.
+    repeats_contention_events: false,
+    ..Capabilities::new("MySQL", FEATURES)
 };
 
 /// Opens the backend, which connects in the background.
@@ -203,11 +204,6 @@ impl Backend for MySqlBackend {
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
         self.list(Selection::matching(pattern), Listed::All).await
-    }
-
-    /// An event is stored once, and swept if its client stays away.
-    fn repeats_contention_events(&self) -> bool {
-        false
     }
 
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {

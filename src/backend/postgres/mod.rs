@@ -24,7 +24,6 @@ mod schema;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::mpsc::unbounded_channel;
@@ -44,30 +43,32 @@ use crate::protocol::{
 };
 use crate::url::Url;
 
+const FEATURES: &[Feature] = &[
+    Feature::Assign,
+    Feature::Transfer,
+    Feature::Resize,
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::CountingSemaphores,
+    Feature::FencedValues,
+    Feature::KeptHolds,
+    Feature::RemoteReentry,
+    Feature::PerLockLeases,
+    Feature::FencedDelete,
+    Feature::ContentionEvents,
+    Feature::TransactionFencing,
+];
+
 const CAPABILITIES: Capabilities = Capabilities {
-    name: "PostgreSQL",
-    features: &[
-        Feature::Assign,
-        Feature::Transfer,
-        Feature::Resize,
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::CountingSemaphores,
-        Feature::FencedValues,
-        Feature::KeptHolds,
-        Feature::RemoteReentry,
-        Feature::PerLockLeases,
-        Feature::FencedDelete,
-        Feature::ContentionEvents,
-        Feature::TransactionFencing,
-    ],
-    renewal_batch_size: 1,
+    // The holder may be behind a pooler, even if this client is not.
+    event_delay: maintenance::POLL_INTERVAL,
+    ..Capabilities::new("PostgreSQL", FEATURES)
 };
 
 /// Lacks the first three features, which need the functions of version 2.
 const V1_CAPABILITIES: Capabilities = Capabilities {
     name: "PostgreSQL (schema version 1)",
-    features: CAPABILITIES.features.split_at(3).1,
+    features: FEATURES.split_at(3).1,
     ..CAPABILITIES
 };
 
@@ -183,11 +184,6 @@ impl Backend for PostgresBackend {
 
     fn is_connected(&self) -> bool {
         !self.closer.signal().is_closed() && self.connection.info().is_some()
-    }
-
-    /// The holder may be behind a pooler, even if this client is not.
-    fn event_delay(&self) -> Duration {
-        maintenance::POLL_INTERVAL
     }
 
     fn close(&self) {

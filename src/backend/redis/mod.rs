@@ -53,7 +53,6 @@ mod tests;
 mod token_scale;
 mod voters;
 
-use std::num::NonZeroU32;
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
@@ -85,25 +84,27 @@ use crate::runtime;
 use crate::runtime::join_all;
 use crate::url::{Topology, Transport, Url};
 
+const FEATURES: &[Feature] = &[
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::CountingSemaphores,
+    Feature::FencedValues,
+    Feature::KeptHolds,
+    Feature::RemoteReentry,
+    Feature::Assign,
+    Feature::PerLockLeases,
+    Feature::Transfer,
+    Feature::Resize,
+    Feature::FencedDelete,
+    // Must stay last: polling mode omits it.
+    Feature::ContentionEvents,
+];
+
 const CAPABILITIES: Capabilities = Capabilities {
-    name: "Redis",
-    features: &[
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::CountingSemaphores,
-        Feature::FencedValues,
-        Feature::KeptHolds,
-        Feature::RemoteReentry,
-        Feature::Assign,
-        Feature::PerLockLeases,
-        Feature::Transfer,
-        Feature::Resize,
-        Feature::FencedDelete,
-        // Must stay last: polling mode omits it.
-        Feature::ContentionEvents,
-    ],
     // Small enough that one script call does not block the server for long.
     renewal_batch_size: 20,
+    backoff_threshold: Some(BACKOFF_THRESHOLD),
+    ..Capabilities::new("Redis", FEATURES)
 };
 
 /// The largest fenced value, in bytes, that is read on the subscribed connection. By default, the
@@ -131,7 +132,6 @@ pub struct RedisBackend {
     keys: Keys,
     /// Numbers fenced writes, so that the script can reject one that arrives out of order.
     write_sequence: AtomicU64,
-    can_change_primary: bool,
     polling: Polling,
     policy: ConnectionPolicy,
     closer: Closer,
@@ -158,7 +158,6 @@ impl RedisBackend {
         };
         let listener: Listener = Arc::new(move |event| inbox.receive(event));
         let token_scale = config.token_scale;
-        let can_change_primary = !matches!(config.discovery, Discovery::Direct);
         let polling = config.polling.clone();
         let policy = config.policy.clone();
         let closer = Closer::new(config.close_signal.clone());
@@ -180,7 +179,6 @@ impl RedisBackend {
             router,
             batcher: Batcher::start(executor, closer.signal()),
             closer,
-            can_change_primary,
             polling,
             policy,
             keys,
@@ -243,29 +241,22 @@ impl RedisBackend {
 #[async_trait]
 impl Backend for RedisBackend {
     fn capabilities(&self) -> Capabilities {
-        let mut capabilities = CAPABILITIES;
+        let needs_polling = self.polling.is_enabled();
+        let mut capabilities = Capabilities {
+            needs_polling,
+            can_change_primary: !matches!(self.config.discovery, Discovery::Direct),
+            is_sharded: matches!(*self.router, Router::Cluster(_)),
+            ..CAPABILITIES
+        };
         if !self.router.allows_multi_key_calls() {
             capabilities.renewal_batch_size = 1;
+            capabilities.prefers_relaxed_rechecks = !needs_polling;
         }
-        if self.polling.is_enabled()
-            && let [others @ .., Feature::ContentionEvents] = capabilities.features
-        {
+        if needs_polling && let [others @ .., Feature::ContentionEvents] = capabilities.features {
             capabilities.name = "polling Redis";
             capabilities.features = others;
         }
         capabilities
-    }
-
-    fn needs_polling(&self) -> bool {
-        self.polling.is_enabled()
-    }
-
-    fn prefers_relaxed_rechecks(&self) -> bool {
-        !self.router.allows_multi_key_calls() && !self.polling.is_enabled()
-    }
-
-    fn backoff_threshold(&self) -> Option<NonZeroU32> {
-        Some(BACKOFF_THRESHOLD)
     }
 
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
@@ -277,14 +268,6 @@ impl Backend for RedisBackend {
             self.router.read(&queue, &read)
         )?;
         Ok(codec::decode_queue_idle_time(&time_to_live.concat()))
-    }
-
-    fn can_change_primary(&self) -> bool {
-        self.can_change_primary
-    }
-
-    fn is_sharded(&self) -> bool {
-        matches!(*self.router, Router::Cluster(_))
     }
 
     fn is_same_shard(&self, name: &str, other: &str) -> bool {

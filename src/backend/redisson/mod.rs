@@ -43,14 +43,17 @@ use crate::protocol::{
 };
 use crate::url::{Topology, Transport, Url};
 
+const FEATURES: &[Feature] = &[
+    Feature::KeptHolds,
+    Feature::RemoteReentry,
+    Feature::PerLockLeases,
+];
+
 const CAPABILITIES: Capabilities = Capabilities {
-    name: "Redisson",
-    features: &[
-        Feature::KeptHolds,
-        Feature::RemoteReentry,
-        Feature::PerLockLeases,
-    ],
-    renewal_batch_size: 1,
+    prefers_relaxed_rechecks: true,
+    // Released versions of the script take any other holder for foreign data.
+    ticket_alphabet: TicketAlphabet::Digits,
+    ..Capabilities::new("Redisson", FEATURES)
 };
 
 /// An attempt fails only if a new reader has arrived since the previous one.
@@ -259,15 +262,6 @@ impl Backend for RedissonBackend {
 
     fn is_connected_for(&self, name: &str) -> bool {
         self.router.is_connected_for(&self.keys.lock(name))
-    }
-
-    fn prefers_relaxed_rechecks(&self) -> bool {
-        true
-    }
-
-    /// Released versions of the script take any other holder for foreign data.
-    fn ticket_alphabet(&self) -> TicketAlphabet {
-        TicketAlphabet::Digits
     }
 
     fn close(&self) {

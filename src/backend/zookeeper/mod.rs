@@ -48,18 +48,19 @@ const URL_OPTIONS: &[&str] = &[
     "jute_maxbuffer",
 ];
 
+const FEATURES: &[Feature] = &[
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::CountingSemaphores,
+    Feature::FencedValues,
+    Feature::ContentionEvents,
+    Feature::IndependentRwLocks,
+];
+
 const CAPABILITIES: Capabilities = Capabilities {
-    name: "ZooKeeper",
-    features: &[
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::CountingSemaphores,
-        Feature::FencedValues,
-        Feature::ContentionEvents,
-        Feature::IndependentRwLocks,
-    ],
     // A batch shares one transaction.
     renewal_batch_size: 100,
+    ..Capabilities::new("ZooKeeper", FEATURES)
 };
 
 const DEFAULT_PORT: u16 = default_port::ZOOKEEPER;

@@ -17,7 +17,8 @@ pub struct Writers {
 
 /// A client that polls has no caches of its own, but others on its server can.
 fn shares_locks_with_caches(session: &Session) -> bool {
-    session.capabilities().supports(Feature::ContentionEvents) || session.backend.needs_polling()
+    session.capabilities().supports(Feature::ContentionEvents)
+        || session.capabilities().needs_polling
 }
 
 impl AcquireObserver for Writers {
@@ -34,7 +35,7 @@ impl AcquireObserver for Writers {
     }
 
     fn on_write_granted(&self, session: &Session, lock: &Arc<str>) {
-        if session.backend.can_change_primary() {
+        if session.capabilities().can_change_primary {
             self.recent_writes.record(lock);
         }
     }

@@ -139,7 +139,7 @@ impl Pass {
             }
         });
         pass.must_probe |= match has_short_volume {
-            true => session.backend.can_change_primary(),
+            true => session.capabilities().can_change_primary,
             false => session.registry.has_idle(),
         };
         pass

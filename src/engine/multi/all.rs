@@ -329,7 +329,7 @@ async fn stalled(gap: &LockEntry, round_trip: Duration, backoff: Backoff) {
         }
     };
     let _ = timeout(
-        backoff.timeout + round_trip + backend.event_delay(),
+        backoff.timeout + round_trip + backend.capabilities().event_delay,
         held_by_others,
     )
     .await;

@@ -77,7 +77,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
             // A cache's entry is confirmed by its next lookup, and released when a writer asks again.
             let in_use = session.registry.filter(|it| !it.is_idle_entry() && it.is_in_use());
             session.tasks.spawn(renew(session.clone(), in_use));
-            if !session.backend.repeats_contention_events() {
+            if !session.capabilities().repeats_contention_events {
                 renew_entries(&session, session.registry.filter(Ticket::is_idle_entry));
             }
         }

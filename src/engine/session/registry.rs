@@ -56,7 +56,7 @@ impl Registry {
     pub(super) fn new(backend: &dyn Backend, client_id: &str) -> Self {
         Self {
             clock: backend.clock(),
-            alphabet: backend.ticket_alphabet(),
+            alphabet: backend.capabilities().ticket_alphabet,
             client_id: client_id.to_owned(),
             tickets: Mutex::default(),
             last_sequence: AtomicU64::new(0),

@@ -116,7 +116,7 @@ pub fn yield_to_waiter(session: &Arc<Session>, ticket: &Arc<Ticket>) {
 
 /// Only a covered hold can wait for a quiet server, and only if a writer is sure to ask for it again.
 fn priority_of(session: &Session, ticket: &Ticket) -> Priority {
-    match ticket.volume().is_some() && session.backend.repeats_contention_events() {
+    match ticket.volume().is_some() && session.capabilities().repeats_contention_events {
         true => Priority::Release,
         false => Priority::Background,
     }

@@ -2,7 +2,6 @@
 //! script call, and renewals, revocations and listings have calls of their own.
 
 use std::iter::from_fn;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -18,7 +17,6 @@ use super::connection::Connection;
 use super::server::Command;
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
-use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{
     Backend, BackendError, Capabilities, FencedWrite, LockInfo, Operation, Reply, Request, Result,
     codec,
@@ -153,17 +151,9 @@ impl Backend for BatchingBackend {
         self.connection.is_connected()
     }
 
-    fn backoff_threshold(&self) -> Option<NonZeroU32> {
-        Some(BACKOFF_THRESHOLD)
-    }
-
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
         let lines = self.eval(QUEUE_PTTL_SCRIPT, ScriptCall::inspect(name)).await?;
         Ok(codec::decode_queue_idle_time(&lines.concat()))
-    }
-
-    fn can_change_primary(&self) -> bool {
-        true
     }
 
     fn probe(&self) {

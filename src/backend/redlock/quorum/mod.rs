@@ -34,18 +34,16 @@ use crate::protocol::{
 
 /// Counting semaphores would be unsafe: three servers with two permits each have enough votes to
 /// give three clients a majority.
-const CAPABILITIES: Capabilities = Capabilities {
-    name: "Redlock",
-    features: &[
-        Feature::Semaphores,
-        Feature::FairRwLocks,
-        Feature::KeptHolds,
-        Feature::RemoteReentry,
-        Feature::Assign,
-        Feature::ContentionEvents,
-    ],
-    renewal_batch_size: 1,
-};
+const FEATURES: &[Feature] = &[
+    Feature::Semaphores,
+    Feature::FairRwLocks,
+    Feature::KeptHolds,
+    Feature::RemoteReentry,
+    Feature::Assign,
+    Feature::ContentionEvents,
+];
+
+const CAPABILITIES: Capabilities = Capabilities::new("Redlock", FEATURES);
 
 pub struct Quorum {
     members: Members,

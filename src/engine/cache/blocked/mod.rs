@@ -234,7 +234,7 @@ async fn list(session: &Session, lock: &str, scope: Scope) -> Option<Listing> {
         waiters: info.waiters,
         sent_at,
         received_at: Instant::now(),
-        event_delay: session.backend.event_delay(),
+        event_delay: session.capabilities().event_delay,
     })
 }
 

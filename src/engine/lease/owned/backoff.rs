@@ -58,7 +58,7 @@ impl OwnedTicket {
         if !matches!(self.ticket.request.kind, Kind::Exclusive | Kind::Fair) {
             return None;
         }
-        let threshold = self.session.backend.backoff_threshold()?.get();
+        let threshold = self.session.capabilities().backoff_threshold?.get();
         let further_places = u32::try_from(position).ok()?.checked_sub(threshold)?;
         self.queued_at?.checked_add(BACKOFF_SCALE * further_places / threshold)
     }

@@ -36,7 +36,7 @@ impl OwnedTicket {
         let is_relaxed = self.session.waiting.awaited_names.get() > MAX_NAMES_AT_FULL_RATE
             && request.lease >= MIN_LEASE_TO_RELAX
             && outlasts_relaxed_recheck(deadline)
-            && self.session.backend.prefers_relaxed_rechecks();
+            && self.session.capabilities().prefers_relaxed_rechecks;
         self.ticket.announce_relaxed(is_relaxed);
         let is_queued_owner = self.queued_at.is_some() && request.owner.is_some();
         (is_relaxed || is_queued_owner).then(|| {
@@ -106,7 +106,7 @@ impl OwnedTicket {
     /// Completes when this ticket should repeat its request.
     pub(super) async fn recheck_due(&self, wait: &Wait<'_>, position: u64) {
         let interval = self.recheck_interval();
-        if self.session.backend.needs_polling() {
+        if self.session.capabilities().needs_polling {
             let places = u32::try_from(position + 1).unwrap_or(u32::MAX);
             let delay = interval.min(POLL_DELAY_PER_POSITION * places);
             return sleep_until(self.queued_at.unwrap_or(wait.started) + delay).await;

@@ -27,11 +27,7 @@ struct Outage {
     released: AtomicUsize,
 }
 
-const CAPABILITIES: Capabilities = Capabilities {
-    name: "test",
-    features: &[],
-    renewal_batch_size: 1,
-};
+const CAPABILITIES: Capabilities = Capabilities::new("test", &[]);
 
 #[async_trait::async_trait]
 impl Backend for Outage {
