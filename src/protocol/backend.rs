@@ -63,20 +63,26 @@ pub trait Backend: Send + Sync + 'static {
         clock::now
     }
 
-    /// Returns whether a request can be expected to get a prompt reply.
-    fn is_connected(&self) -> bool {
+    /// Returns whether a new request is worth sending, because it would not fail at once. Otherwise a
+    /// lookup with `read_through_after` bypasses its cache without waiting.
+    ///
+    /// Redlock, etcd and ZooKeeper accept requests until they are closed. A cluster always does.
+    fn accepts_requests(&self) -> bool {
         true
     }
 
-    /// Like [`is_connected`](Self::is_connected), for the server that stores the lock `name`.
-    fn is_connected_for(&self, _name: &str) -> bool {
-        self.is_connected()
+    /// Like [`accepts_requests`](Self::accepts_requests), for the server that stores the lock `name`.
+    ///
+    /// A backend that returns `false` must be trying to reconnect, since no failed request may follow.
+    /// A cluster therefore refreshes its slots.
+    fn accepts_requests_for(&self, _name: &str) -> bool {
+        self.accepts_requests()
     }
 
-    /// Returns whether the client has lost its servers, on a backend that stays
-    /// [connected](Self::is_connected) meanwhile so that caches go on serving their values.
-    fn is_cut_off(&self) -> bool {
-        false
+    /// Returns whether the client is connected to the servers that could grant the lock `name`.
+    /// `fail_fast` depends on this.
+    fn is_reachable(&self, name: &str) -> bool {
+        self.accepts_requests_for(name)
     }
 
     fn faults(self: Arc<Self>) -> Option<Arc<dyn FaultInjection>> {

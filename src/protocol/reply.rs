@@ -61,9 +61,9 @@ pub enum Event {
     Revoked { ticket: Arc<str> },
     /// Events are lost from now on.
     Disconnected,
-    /// [`Backend::is_cut_off`](super::Backend::is_cut_off) may have become true. No event is lost.
+    /// [`Backend::is_reachable`](super::Backend::is_reachable) may have become false. No event is lost.
     #[allow(dead_code, reason = "only etcd and ZooKeeper send it")]
-    CutOff,
+    Unreachable,
     /// Events are delivered again, possibly by a different server.
     Reconnected,
     /// The client has moved to another primary, which may lack the former one's latest changes.

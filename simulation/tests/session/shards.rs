@@ -58,8 +58,8 @@ impl Backend for Shards {
         self.0[0].clock()
     }
 
-    fn is_connected_for(&self, name: &str) -> bool {
-        self.of(name).is_connected()
+    fn accepts_requests_for(&self, name: &str) -> bool {
+        self.of(name).accepts_requests()
     }
 
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {

@@ -235,7 +235,7 @@ impl Backend for SimulatedBackend {
         Instant::now
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         self.connection.is_up()
     }
 

@@ -34,7 +34,7 @@ async fn memory() {
     closed.backend.close();
     let release = call(&closed, Operation::Release, "a", "closed:1");
     assert_eq!(release.now_or_never(), Some(Err(BackendError::closed())));
-    assert!(!closed.backend.is_connected());
+    assert!(!closed.backend.accepts_requests());
     let attempt = call(&other, Operation::TryAcquire, "a", "other:1");
     assert_eq!(attempt.await, Ok(Reply::Busy));
 }

@@ -213,7 +213,7 @@ fn assert_calls_fail(backend: &Arc<dyn Backend>) {
             "{error:?}"
         );
     }
-    assert!(!backend.is_connected_for("late"));
+    assert!(!backend.accepts_requests_for("late"));
 }
 
 fn client_id(name: &str) -> String {

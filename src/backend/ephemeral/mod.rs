@@ -66,9 +66,9 @@ pub fn open(coordinator: impl Coordinator, address: String, lease: Duration) -> 
     let (sender, events) = unbounded_channel();
     let maintenance = maintain(coordinator.clone(), registry.clone(), sender.clone(), lease);
     runtime.spawn(closer.signal().until_closed(maintenance));
-    let (mut disconnects, cut_off) = (coordinator.disconnects(), sender.clone());
+    let (mut disconnects, unreachable) = (coordinator.disconnects(), sender.clone());
     runtime.spawn(closer.signal().until_closed(async move {
-        while disconnects.next().await.is_some() && cut_off.send(Event::CutOff).is_ok() {}
+        while disconnects.next().await.is_some() && unreachable.send(Event::Unreachable).is_ok() {}
     }));
     let operations = Operations {
         coordinator: coordinator.clone(),
@@ -132,12 +132,12 @@ impl Backend for EphemeralBackend {
         self.coordinator.capabilities()
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         !self.closer.signal().is_closed()
     }
 
-    fn is_cut_off(&self) -> bool {
-        !self.coordinator.is_connected()
+    fn is_reachable(&self, _: &str) -> bool {
+        self.accepts_requests() && self.coordinator.is_connected()
     }
 
     fn is_near_quota(&self) -> bool {

@@ -151,7 +151,7 @@ impl Backend for MemoryBackend {
         crate::clock::tokio_now
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         self.events.ensure_reachable().is_ok()
     }
 

@@ -161,7 +161,7 @@ impl Backend for MySqlBackend {
         CAPABILITIES
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         self.worker.is_connected()
     }
 

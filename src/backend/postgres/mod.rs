@@ -182,7 +182,7 @@ impl Backend for PostgresBackend {
         }
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         !self.closer.signal().is_closed() && self.connection.info().is_some()
     }
 

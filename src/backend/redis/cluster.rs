@@ -104,7 +104,7 @@ impl Cluster {
 
     /// Returns whether the primary for `key` is known and connected. If not, this requests a refresh,
     /// because the caller may send no request whose failure would.
-    pub fn is_connected(&self, key: &str) -> bool {
+    pub fn is_connected_else_refresh(&self, key: &str) -> bool {
         let node = self.map.lock_unpoisoned().connection_for(key);
         let is_connected = node.is_ok_and(|node| node.is_connected());
         if !is_connected {

@@ -288,11 +288,11 @@ impl Backend for RedisBackend {
         revoked.and(detected)
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         self.router.is_connected()
     }
 
-    fn is_connected_for(&self, name: &str) -> bool {
+    fn accepts_requests_for(&self, name: &str) -> bool {
         self.router.is_connected_for(&self.keys.lock(name))
     }
 

@@ -118,7 +118,7 @@ impl Router {
     pub fn is_connected_for(&self, key: &str) -> bool {
         match self {
             Self::Single(connection) => connection.is_connected(),
-            Self::Cluster(cluster) => cluster.is_connected(key),
+            Self::Cluster(cluster) => cluster.is_connected_else_refresh(key),
         }
     }
 

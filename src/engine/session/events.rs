@@ -66,7 +66,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
             session.link.on_disconnected();
             session.registry.for_each(Ticket::on_disconnected);
         }
-        Event::CutOff => session.link.on_disconnected(),
+        Event::Unreachable => session.link.on_disconnected(),
         Event::PrimaryChanged => session.waiting.observer.on_primary_changed(&session),
         Event::Reconnected => {
             session.failures.reconnected();

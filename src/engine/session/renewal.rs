@@ -178,7 +178,7 @@ pub(in crate::engine) fn confirm<'a>(
             // An entry lapses during an outage. Success without a request would then restart its lookup's
             // wait for `unavailable_after`.
             let is_outage =
-                || !hold.is_volume() && !owner.backend.is_connected_for(&hold.request.lock);
+                || !hold.is_volume() && !owner.backend.accepts_requests_for(&hold.request.lock);
             if hold.needs_revalidation() && (hold.is_held() || is_outage()) {
                 owner.link.ensure_usable(owner.link.locate_caller())?;
                 let request = Request {

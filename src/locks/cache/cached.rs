@@ -115,7 +115,7 @@ impl<T> Cached<T> {
         // Without a pause, a loop that reads through would spin.
         let is_bypassed = read.may_reenter()
             || (self.options.read_through_after.is_some()
-                && !read.session().backend.is_connected_for(self.core.locks.name()));
+                && !read.session().backend.accepts_requests_for(self.core.locks.name()));
         if is_bypassed {
             return with_timers(pin!(async { sleep(RECHECK_INTERVAL).await })).await;
         }

@@ -320,7 +320,7 @@ impl<T> Core<T> {
         if let Some(hold) = hold
             && hold.validity() == Validity::Unconfirmed
             && hold.is_idle_entry()
-            && session.backend.is_connected_for(&hold.request.lock)
+            && session.backend.accepts_requests_for(&hold.request.lock)
         {
             renew_entries(session, vec![hold]);
         }

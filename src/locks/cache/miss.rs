@@ -285,7 +285,7 @@ impl<'a, T> Miss<'a, T> {
             false => *limits,
         };
         let backend = &self.entry.session().backend;
-        if limits.may_read_through() && !backend.is_connected_for(&self.entry.name) {
+        if limits.may_read_through() && !backend.accepts_requests_for(&self.entry.name) {
             return Ok(Waited::ReadThrough);
         }
         let mut access = pin!(access);

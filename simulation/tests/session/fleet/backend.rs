@@ -147,7 +147,7 @@ impl Backend for BatchingBackend {
         Instant::now
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         self.connection.is_connected()
     }
 

@@ -69,7 +69,7 @@ impl Executor {
     pub(super) fn is_connected(&self, lock: &str) -> bool {
         match &*self.router {
             Router::Single(connection) => connection.is_connected(),
-            Router::Cluster(cluster) => cluster.is_connected(&self.keys.lock(lock)),
+            Router::Cluster(cluster) => cluster.is_connected_else_refresh(&self.keys.lock(lock)),
         }
     }
 

@@ -80,7 +80,7 @@ fn request_spare_votes(remaining: &[&Member], request: &Request, votes: &[Grant]
         token_hint: highest_token(votes).map(TokenHint::Match),
         ..request.clone()
     };
-    for member in remaining.iter().filter(|member| member.backend.is_connected()) {
+    for member in remaining.iter().filter(|member| member.backend.accepts_requests()) {
         member.send_detached(Operation::TryAcquire, &request);
     }
 }

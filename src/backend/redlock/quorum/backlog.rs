@@ -52,7 +52,7 @@ impl Backlog {
         let mut pause = Duration::ZERO;
         while let Some(backend) = member.upgrade() {
             let limit = if pause.is_zero() { MAX_BACKLOG } else { 1 };
-            let releases = self.take(if backend.is_connected() { limit } else { 0 });
+            let releases = self.take(if backend.accepts_requests() { limit } else { 0 });
             if releases.is_empty() {
                 drop(backend);
                 pause = Duration::ZERO;
@@ -123,12 +123,12 @@ mod tests {
             super::super::CAPABILITIES
         }
 
-        fn is_connected(&self) -> bool {
+        fn accepts_requests(&self) -> bool {
             !self.is_disconnected.load(Relaxed)
         }
 
         async fn call(&self, _: Operation, _: &Request) -> Result<Reply> {
-            if self.is_loading.load(Relaxed) || !self.is_connected() {
+            if self.is_loading.load(Relaxed) || !self.accepts_requests() {
                 self.failed.fetch_add(1, Relaxed);
                 return Err(BackendError::transient("LOADING"));
             }

@@ -94,7 +94,7 @@ async fn forward_events(
             | Event::Stalled { .. }
             | Event::Contended { .. }
             | Event::PrimaryChanged
-            | Event::CutOff
+            | Event::Unreachable
             | Event::Disconnected => event,
         };
         let _ = quorum_events.send(event);

@@ -76,12 +76,12 @@ impl Backend for Quorum {
         self.members.all()[0].backend.clock()
     }
 
-    fn is_connected(&self) -> bool {
+    fn accepts_requests(&self) -> bool {
         !self.closer.signal().is_closed()
     }
 
-    fn is_cut_off(&self) -> bool {
-        self.members.connected_count() < self.members.majority()
+    fn is_reachable(&self, _: &str) -> bool {
+        self.accepts_requests() && self.members.connected_count() >= self.members.majority()
     }
 
     fn close(&self) {

@@ -47,7 +47,7 @@ impl Members {
     }
 
     fn connected(&self) -> impl Iterator<Item = &Member> {
-        self.0.iter().filter(|member| member.backend.is_connected())
+        self.0.iter().filter(|member| member.backend.accepts_requests())
     }
 
     pub fn connected_count(&self) -> usize {

@@ -97,7 +97,7 @@ impl Link {
         operation: Pin<&mut impl Future<Output = Result<T, LockError>>>,
     ) -> Result<T, LockError> {
         // On a cluster, the replies may all come from other shards.
-        let is_connected = || self.backend.is_connected_for(name);
+        let is_connected = || self.backend.accepts_requests_for(name);
         tokio::select! {
             biased;
             result = operation => result,

@@ -22,8 +22,7 @@ pub(super) struct Outages {
 impl Link {
     /// Returns whether the server that stores the lock `name` is known to be unreachable.
     pub fn is_unreachable(&self, name: &str) -> bool {
-        self.outages.has_seen_failure.load(SeqCst)
-            && (!self.backend.is_connected_for(name) || self.backend.is_cut_off())
+        self.outages.has_seen_failure.load(SeqCst) && !self.backend.is_reachable(name)
     }
 
     /// Completes when `condition` holds. It may depend only on [`is_unreachable`](Self::is_unreachable).
@@ -65,7 +64,7 @@ impl Link {
     /// A shard that has never been connected sends no event, and an event can be handled just before
     /// its connection reports the failure. A failed request makes up for both.
     pub(in crate::engine) fn on_failure(&self) {
-        if !self.outages.has_seen_failure.load(SeqCst) || !self.backend.is_connected() {
+        if !self.outages.has_seen_failure.load(SeqCst) || !self.backend.accepts_requests() {
             self.on_disconnected();
         }
     }
