@@ -53,8 +53,23 @@ pub trait FaultInjection: Send + Sync {
 /// as the connection lasts. Only a renewal may overtake others, unless they are for its ticket. A
 /// request whose future was dropped may still be executed, so a caller that drops one must release
 /// the ticket.
+///
+/// A backend must implement [`capabilities`](Self::capabilities), [`call`](Self::call) and
+/// [`inspect`](Self::inspect). The other methods have defaults:
+///
+/// | Group | Override it if the backend |
+/// |---|---|
+/// | Description | Has a clock of its own. Its constant facts belong in [`Capabilities`] |
+/// | Lock requests | Can send a request sooner, or several at once |
+/// | Connection | Has a server |
+/// | Listings | Can list one lock, or only its holders, without a scan |
+/// | Fencing | Declares the [`Feature`] for it |
+/// | Load | Lets waiters back off, has shards, or limits a client's tickets |
+/// | Tools | Has something to tell `lockwright doctor`, or simulates faults |
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
+    // ----- Description -----
+
     fn capabilities(&self) -> Capabilities;
 
     /// Returns the clock that the client measures leases with. It must advance whenever the
@@ -63,69 +78,7 @@ pub trait Backend: Send + Sync + 'static {
         clock::now
     }
 
-    /// Returns whether a new request is worth sending, because it would not fail at once. Otherwise a
-    /// lookup with `read_through_after` bypasses its cache without waiting.
-    ///
-    /// Redlock, etcd and ZooKeeper accept requests until they are closed. A cluster always does.
-    fn accepts_requests(&self) -> bool {
-        true
-    }
-
-    /// Like [`accepts_requests`](Self::accepts_requests), for the server that stores the lock `name`.
-    ///
-    /// A backend that returns `false` must be trying to reconnect, since no failed request may follow.
-    /// A cluster therefore refreshes its slots.
-    fn accepts_requests_for(&self, _name: &str) -> bool {
-        self.accepts_requests()
-    }
-
-    /// Returns whether the client is connected to the servers that could grant the lock `name`.
-    /// `fail_fast` depends on this.
-    fn is_reachable(&self, name: &str) -> bool {
-        self.accepts_requests_for(name)
-    }
-
-    fn faults(self: Arc<Self>) -> Option<Arc<dyn FaultInjection>> {
-        None
-    }
-
-    /// Ends the backend's tasks and connections for good, as dropping it does. Idempotent.
-    ///
-    /// Later calls fail at once with [`Cause::Closed`](super::Cause::Closed), and those in flight
-    /// fail soon after. No ticket is released: a hold that remains lasts until its lease expires.
-    fn close(&self) {}
-
-    /// Opens the same servers on the current runtime, for releases only, after the backend's own
-    /// runtime has shut down. It skips whatever this backend has already checked or discovered.
-    fn reopen_for_exit(&self) -> Option<BackendHandle> {
-        None
-    }
-
-    /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].
-    fn probe(&self) {}
-
-    /// Returns how long ago any waiter for `name` sent a request, or `None` if that is unknown.
-    async fn queue_idle_time(&self, _name: &str) -> Result<Option<Duration>> {
-        Ok(None)
-    }
-
-    /// Returns whether one server stores both locks, as far as the client knows.
-    fn is_same_shard(&self, _name: &str, _other: &str) -> bool {
-        true
-    }
-
-    /// Returns whether the client has used most of the room that the backend has for its tickets.
-    /// Caches then stop growing, which leaves the rest to locks.
-    fn is_near_quota(&self) -> bool {
-        false
-    }
-
-    /// Checks connectivity and permissions by revoking a ticket that does not exist.
-    async fn ping(&self, client_id: &str) -> Result<()> {
-        // The client ID serves as a lock name that no other program uses.
-        let request = Request::for_ticket(client_id, &format!("{client_id}:0"));
-        self.call(Operation::Revoke, &request).await.map(drop)
-    }
+    // ----- Lock requests -----
 
     /// Executes one operation.
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply>;
@@ -149,6 +102,54 @@ pub trait Backend: Send + Sync + 'static {
         Ok(Reply::Busy)
     }
 
+    // ----- Connection -----
+
+    /// Returns whether a new request is worth sending, because it would not fail at once. Otherwise a
+    /// lookup with `read_through_after` bypasses its cache without waiting.
+    ///
+    /// Redlock, etcd and ZooKeeper accept requests until they are closed. A cluster always does.
+    fn accepts_requests(&self) -> bool {
+        true
+    }
+
+    /// Like [`accepts_requests`](Self::accepts_requests), for the server that stores the lock `name`.
+    ///
+    /// A backend that returns `false` must be trying to reconnect, since no failed request may follow.
+    /// A cluster therefore refreshes its slots.
+    fn accepts_requests_for(&self, _name: &str) -> bool {
+        self.accepts_requests()
+    }
+
+    /// Returns whether the client is connected to the servers that could grant the lock `name`.
+    /// `fail_fast` depends on this.
+    fn is_reachable(&self, name: &str) -> bool {
+        self.accepts_requests_for(name)
+    }
+
+    /// Checks connectivity and permissions by revoking a ticket that does not exist.
+    async fn ping(&self, client_id: &str) -> Result<()> {
+        // The client ID serves as a lock name that no other program uses.
+        let request = Request::for_ticket(client_id, &format!("{client_id}:0"));
+        self.call(Operation::Revoke, &request).await.map(drop)
+    }
+
+    /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].
+    fn probe(&self) {}
+
+    /// Ends the backend's tasks and connections for good, as dropping it does. Idempotent.
+    ///
+    /// Later calls fail at once with [`Cause::Closed`](super::Cause::Closed), and those in flight
+    /// fail soon after. No ticket is released: a hold that remains lasts until its lease expires.
+    fn close(&self) {}
+
+    /// Opens the same servers on the current runtime, for releases only, after the backend's own
+    /// runtime has shut down. It skips whatever this backend has already checked or discovered.
+    fn reopen_for_exit(&self) -> Option<BackendHandle> {
+        None
+    }
+
+    // ----- Listings -----
+
     /// Lists the locks that have holders or waiters and match a pattern such as `order:*`.
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>>;
 
@@ -162,34 +163,13 @@ pub trait Backend: Send + Sync + 'static {
         Ok(locks)
     }
 
-    /// Returns the first result of [`inspect_named`](Self::inspect_named).
-    async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
-        Ok(self.inspect_named(name).await?.into_iter().next())
-    }
-
     /// Like [`inspect_named`](Self::inspect_named), but may leave out the waiters, of which there can
     /// be thousands.
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.inspect_named(name).await
     }
 
-    /// Returns the holders that [`inspect_holders`](Self::inspect_holders) lists.
-    async fn holders(&self, name: &str) -> Result<Vec<TicketInfo>> {
-        let locks = self.inspect_holders(name).await?;
-        Ok(locks.into_iter().flat_map(|lock| lock.holders).collect())
-    }
-
-    /// Collects diagnostics from each server.
-    async fn server_info(&self) -> Result<Vec<ServerInfo>> {
-        Ok(Vec::new())
-    }
-
-    /// Checks the server's version, durability settings and permissions. Redis servers are checked
-    /// from their [`server_info`](Self::server_info) instead.
-    #[allow(dead_code, reason = "used only by the CLI")]
-    async fn diagnose(&self) -> Result<Vec<Check>> {
-        Ok(Vec::new())
-    }
+    // ----- Fencing -----
 
     /// Writes a fenced value, unless it was already written with a larger token.
     async fn write_fenced(&self, _name: &str, _token: i64, _value: &str) -> Result<FencedWrite> {
@@ -229,5 +209,54 @@ pub trait Backend: Send + Sync + 'static {
     /// other holders until its transaction ends.
     fn fence_sql(&self, _tickets: &[&str]) -> Result<String> {
         Err(self.capabilities().unsupported(Feature::TransactionFencing))
+    }
+
+    // ----- Load -----
+
+    /// Returns how long ago any waiter for `name` sent a request, or `None` if that is unknown.
+    async fn queue_idle_time(&self, _name: &str) -> Result<Option<Duration>> {
+        Ok(None)
+    }
+
+    /// Returns whether one server stores both locks, as far as the client knows.
+    fn is_same_shard(&self, _name: &str, _other: &str) -> bool {
+        true
+    }
+
+    /// Returns whether the client has used most of the room that the backend has for its tickets.
+    /// Caches then stop growing, which leaves the rest to locks.
+    fn is_near_quota(&self) -> bool {
+        false
+    }
+
+    // ----- Tools -----
+
+    /// Collects diagnostics from each server.
+    async fn server_info(&self) -> Result<Vec<ServerInfo>> {
+        Ok(Vec::new())
+    }
+
+    /// Checks the server's version, durability settings and permissions. Redis servers are checked
+    /// from their [`server_info`](Self::server_info) instead.
+    #[allow(dead_code, reason = "used only by the CLI")]
+    async fn diagnose(&self) -> Result<Vec<Check>> {
+        Ok(Vec::new())
+    }
+
+    fn faults(self: Arc<Self>) -> Option<Arc<dyn FaultInjection>> {
+        None
+    }
+}
+
+impl dyn Backend {
+    /// Returns the first result of [`inspect_named`](Backend::inspect_named).
+    pub async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
+        Ok(self.inspect_named(name).await?.into_iter().next())
+    }
+
+    /// Returns the holders that [`inspect_holders`](Backend::inspect_holders) lists.
+    pub async fn holders(&self, name: &str) -> Result<Vec<TicketInfo>> {
+        let locks = self.inspect_holders(name).await?;
+        Ok(locks.into_iter().flat_map(|lock| lock.holders).collect())
     }
 }
