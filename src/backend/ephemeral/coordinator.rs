@@ -140,6 +140,8 @@ pub trait Coordinator: Send + Sync + 'static {
     }
 
     /// Returns a unique path for a new node. The service may append a sequence number to it.
+    ///
+    /// A path is never reused, because a delayed deletion could release a later holder's lock.
     fn new_node_path(&self, request: &Request) -> String;
 
     /// Creates a node at the end of the queue, and returns the queue.

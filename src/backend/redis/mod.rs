@@ -1,6 +1,6 @@
 //! Redis and Valkey: standalone, with Sentinel, or as a cluster.
 //!
-//! Every operation runs in a Lua script, which applies it atomically and publishes handoffs
+//! Every change to a lock runs in a Lua script, which applies it atomically and publishes handoffs
 //! on the waiting client's channel. Commands and messages share one RESP3 connection per server.
 //! A command is sent when its future is first polled, and is never resent: the engine retries.
 //!
@@ -18,9 +18,11 @@
 //! | `cluster_state` | Asks a cluster node whether it is down |
 //! | `raw_connection` | One socket's timeouts and replication waits |
 //! | `driver` | Adapts the `redis` or `fred` crate |
-//! | `config`, `error`, `keys`, `scripts` | URLs, error classes, key names, Lua sources |
-//! | `exit` | Settings for the releases after the runtime has shut down |
+//! | `endpoint` | The resolved address of one connection |
+//! | `config`, `exit` | URLs, and the settings for releases after the runtime has shut down. They import each other |
 //! | `polling` | The mode for servers that shard pub/sub |
+//! | `error`, `keys`, `scripts` | Error classes, key names, Lua sources |
+//! | `lock_script` | Joins the parts of the lock script |
 //! | `advice`, `token_scale`, `voters` | Suggested URLs, token conversion, Redlock server identity |
 
 mod advice;

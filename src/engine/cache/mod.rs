@@ -26,6 +26,12 @@
 //! A load that may read through is never cancelled for its hold: it goes on, and is not cached. Any
 //! load is also dropped with a caller that runs it in its own future, as `get` does.
 //!
+//! A guard that re-entered a load's read lock can outlive the client's last cache. It is then lost,
+//! unless the backend renews each entry separately.
+//!
+//! Lookups of one key share a load. A follower starts a second load if the leader's future is no longer
+//! polled, or after about 5 s if the follower holds a lock that other callers wait for.
+//!
 //! # The path of a miss
 //!
 //! The first miss of a cache sends three requests, one after another. None of them queues.

@@ -8,6 +8,9 @@
 //! commit a transaction through the same server, which follows the report on its way to the leader.
 //! So a lease counts from the latest handshake, or from the latest request that is a little over a
 //! quarter of the session timeout old.
+//!
+//! A client that was paused for part of its session therefore gets shorter leases at first. With less
+//! than half a lease left, it reconnects to refresh the session.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Scans the backend on demand, at a limited rate, and shares the result between requests.
+//!
+//! A scan takes time in proportion to all keys in the database, so the rate follows its duration.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -48,6 +48,13 @@ const RELEASE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
 ///
 /// Every word before the first -- is a lock's name, so put one before a command that has its own.
 ///
+/// To catch that mistake, the second name is checked if the first looks like a lock file: it starts
+/// with /, ./, ../ or ~/, or ends in .lock, .lck, .lockfile or .pid. The line is refused if the
+/// second name is a path to an executable, or a program that runs another command, such as ssh,
+/// sudo or docker. Any other installed program causes a warning. There is no check with --any, and
+/// it misses a program that is neither in PATH nor in a system directory. To lock two such names,
+/// put another name first, or nest two runs.
+///
 /// The locks are released when the command exits, even if it leaves background processes running.
 /// SIGHUP, SIGINT, SIGQUIT and SIGTERM also go to its descendants, and the locks then stay held
 /// until all of them have exited.
