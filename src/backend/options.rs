@@ -17,7 +17,7 @@ pub struct BackendOptions {
     /// See [`Connect::replicas`](crate::Connect::replicas).
     pub replicas: u8,
     /// Whether a request fails as soon as a connection is refused, without waiting for a reconnect.
-    pub fails_fast: bool,
+    pub fails_if_refused: bool,
 }
 
 #[cfg(test)]
@@ -29,7 +29,7 @@ impl BackendOptions {
             lease: Duration::from_secs(5),
             password: url.password.clone().map(PasswordSource::Url),
             replicas: 0,
-            fails_fast: false,
+            fails_if_refused: false,
         }
     }
 }

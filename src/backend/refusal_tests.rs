@@ -14,7 +14,7 @@ async fn assert_refused(url: &str) {
     let parsed = Url::parse(&url).unwrap();
     let client_id = "client-0123456789abcdef";
     let options = BackendOptions {
-        fails_fast: true,
+        fails_if_refused: true,
         ..BackendOptions::for_test(&parsed, client_id)
     };
     let kind = BackendKind::from_scheme(&parsed.scheme).unwrap();

@@ -19,7 +19,7 @@ use crate::protocol::{LockInfo, Operation, Reply, TicketId, TicketInfo};
 
 /// Makes a refused connection an error at once, instead of retrying it.
 pub fn fail_fast(mut connect: Connect) -> Connect {
-    connect.options.fails_fast = true;
+    connect.options.fails_if_refused = true;
     connect
 }
 

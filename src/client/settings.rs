@@ -38,7 +38,7 @@ pub struct Options {
     pub replicas: Option<u8>,
     pub min_cache_window: Option<u32>,
     /// Whether connecting ends as soon as every host has refused a connection.
-    pub fails_fast: bool,
+    pub fails_if_refused: bool,
 }
 
 pub enum PasswordSetting {
@@ -102,7 +102,7 @@ impl Options {
                 }
                 None => url.password.clone().map(PasswordSource::Url),
             },
-            fails_fast: self.fails_fast,
+            fails_if_refused: self.fails_if_refused,
             replicas: replicas.unwrap_or(0),
         };
         Ok(Settings {
@@ -132,7 +132,7 @@ impl Settings {
             // A Redis connection runs on the client's runtime, so this needs one of its own.
             let (kind, url, mut options) = (self.kind, self.url.clone(), self.backend.clone());
             options.client_id += ".standby";
-            options.fails_fast = true;
+            options.fails_if_refused = true;
             let open = move || Some(kind.open(url.clone(), &options).ok()?.backend);
             return Some(Arc::new(open));
         }

@@ -25,6 +25,13 @@ impl Address {
         Ok(Self::Unix(Path::new(text).into()))
     }
 
+    /// Parses hosts that must each be a [`HostPort`].
+    #[cfg(feature = "driver")]
+    pub fn parse_all_tcp(hosts: &[String], default_port: u16) -> Result<Vec<Self>, ConnectError> {
+        let parse = |host: &String| HostPort::parse(host, default_port).map(Self::Tcp);
+        hosts.iter().map(parse).collect()
+    }
+
     /// Returns the name for a driver, and for checking a certificate.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub fn host_name(&self) -> &str {

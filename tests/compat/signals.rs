@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::support::time::with_timeout;
 
 /// A writer that gets no answer has stepped aside by then, also if it allows for a polling reader.
-const LONGER_THAN_SILENCE: Duration = Duration::from_secs(3);
+const LONGER_THAN_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Clients {
     first: first_build::Client,
@@ -48,7 +48,7 @@ impl Clients {
             write = Some(tokio::spawn(async move {
                 anyhow::Ok(writer.await?.unlock().await?)
             }));
-            sleep(LONGER_THAN_SILENCE).await;
+            sleep(LONGER_THAN_HEARTBEAT_TIMEOUT).await;
             let locks = self.second.inspect(&format!("reports:{key}")).await?;
             let mut waiters = locks.iter().flat_map(|lock| &lock.waiters);
             is_queued = waiters.any(|it| it.label.as_deref() == Some("writer"));

@@ -139,8 +139,8 @@ impl Process {
                 if one_in(10) { Err(()) } else { Ok(value) }
             }
         };
-        let patience = up_to(pick(&[10, 3000]) * MILLI);
-        match timeout(patience, self.cache.get_with(key, load)).await {
+        let caller_timeout = up_to(pick(&[10, 3000]) * MILLI);
+        match timeout(caller_timeout, self.cache.get_with(key, load)).await {
             Ok(Ok(value)) => assert!(*value >= expected, "stale read of {key} in {}", self.id),
             Ok(Err(LoadError::Lock(LockError::Unavailable(_) | LockError::Lost))) => {}
             Ok(Err(LoadError::Lock(error))) => panic!("{error}"),

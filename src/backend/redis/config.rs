@@ -50,7 +50,7 @@ pub struct ServerConfig {
     pub token_scale: TokenScale,
     pub advice: Advice,
     pub response_timeout: Duration,
-    pub fails_fast: bool,
+    pub fails_if_refused: bool,
     /// Set if the connections only send the releases of a client whose runtime has shut down.
     pub exit: Option<Exit>,
     pub policy: ConnectionPolicy,
@@ -139,7 +139,7 @@ impl ServerConfig {
             token_scale: TokenScale::NATIVE,
             advice: Advice::for_url(url)?,
             response_timeout: RESPONSE_TIMEOUT,
-            fails_fast: options.fails_fast,
+            fails_if_refused: options.fails_if_refused,
             exit: None,
             policy: ConnectionPolicy::for_lease(options.lease),
             polling: Polling::default(),
@@ -162,7 +162,7 @@ impl ServerConfig {
             )));
         }
         let group = url.path.remove(0);
-        let addresses = Address::parse_all(&url.hosts, DEFAULT_SENTINEL_PORT)?;
+        let addresses = Address::parse_all_tcp(&url.hosts, DEFAULT_SENTINEL_PORT)?;
         let mut primary = Self::direct(addresses[0].clone(), url, options, transport)?;
         // Sentinels share the primary's TLS options, but have their own credentials.
         let sentinel = Self {
@@ -190,7 +190,7 @@ impl ServerConfig {
                 Advice::for_url(url)?.scheme()
             )));
         }
-        let seeds = Address::parse_all(&url.hosts, DEFAULT_PORT)?;
+        let seeds = Address::parse_all_tcp(&url.hosts, DEFAULT_PORT)?;
         let mut config = Self::direct(seeds[0].clone(), url, options, transport)?;
         #[cfg(feature = "any-tls")]
         for seed in &seeds {
@@ -249,13 +249,4 @@ fn take_database(url: &mut Url) -> Result<Option<u8>, ConnectError> {
     database.map(|number| number.parse()).transpose().map_err(|_| {
         ConnectError::invalid("invalid database in the URL: expected a number from 0 to 255")
     })
-}
-
-impl Address {
-    pub fn parse_all(hosts: &[String], default_port: u16) -> Result<Vec<Self>, ConnectError> {
-        hosts
-            .iter()
-            .map(|host| HostPort::parse(host, default_port).map(Self::Tcp))
-            .collect()
-    }
 }

@@ -23,7 +23,7 @@ impl Exit {
         ServerConfig {
             exit: Some(self),
             // A server that is down must not delay the exit.
-            fails_fast: true,
+            fails_if_refused: true,
             close_signal: CloseSignal::default(),
             ..config.clone()
         }

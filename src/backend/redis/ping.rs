@@ -15,7 +15,7 @@ pub fn reachable_name(router: &Router, key_of: impl Fn(&str) -> String, client_i
     let random_name = || format!("{client_id}-{:08x}", fastrand::u32(..));
     std::iter::repeat_with(random_name)
         .take(MAX_CANDIDATES)
-        .find(|name| router.is_connected_for(&key_of(name)))
+        .find(|name| router.is_connected_else_refresh(&key_of(name)))
         .unwrap_or_else(random_name)
 }
 

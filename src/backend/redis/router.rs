@@ -54,7 +54,7 @@ impl Router {
         matches!(self, Self::Single(_))
     }
 
-    pub fn is_connected(&self) -> bool {
+    pub fn accepts_requests(&self) -> bool {
         match self {
             Self::Single(connection) => connection.is_connected(),
             // It depends on the key, so a request is always worth trying.
@@ -115,7 +115,7 @@ impl Router {
         }
     }
 
-    pub fn is_connected_for(&self, key: &str) -> bool {
+    pub fn is_connected_else_refresh(&self, key: &str) -> bool {
         match self {
             Self::Single(connection) => connection.is_connected(),
             Self::Cluster(cluster) => cluster.is_connected_else_refresh(key),

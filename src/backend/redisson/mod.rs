@@ -257,11 +257,11 @@ impl Backend for RedissonBackend {
     }
 
     fn accepts_requests(&self) -> bool {
-        self.router.is_connected()
+        self.router.accepts_requests()
     }
 
     fn accepts_requests_for(&self, name: &str) -> bool {
-        self.router.is_connected_for(&self.keys.lock(name))
+        self.router.is_connected_else_refresh(&self.keys.lock(name))
     }
 
     fn close(&self) {

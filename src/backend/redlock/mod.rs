@@ -39,7 +39,7 @@ pub fn open(
             url.scheme
         )));
     }
-    let addresses = Address::parse_all(&url.hosts, DEFAULT_PORT)?;
+    let addresses = Address::parse_all_tcp(&url.hosts, DEFAULT_PORT)?;
     let mut config = ServerConfig::direct(addresses[0].clone(), url, options, transport)?;
     config.min_uptime = Some(options.lease);
     config.voters = Some(Arc::default());

@@ -36,8 +36,9 @@ impl<T> Miss<'_, T> {
 
     /// Like [`access`](Self::access), but returns `None` instead of queueing or failing.
     pub async fn try_access(&self, leader: &FlightLeader<T>) -> Option<Access<T>> {
-        let status = || self.core.store.find(self.key, |entry| Some(self.options.status(entry)));
-        while status() == Some(Validity::Unconfirmed) {
+        let validity =
+            || self.core.store.find(self.key, |entry| Some(self.options.validity(entry)));
+        while validity() == Some(Validity::Unconfirmed) {
             self.core
                 .store
                 .find(self.key, |entry| Some(entry.read.confirm(priority())))?
@@ -54,7 +55,7 @@ impl<T> Miss<'_, T> {
     /// Returns the renewal that an entry needs after a disconnect.
     fn renewal(&self) -> Option<BoxFuture<'static, Result<(), LockError>>> {
         self.core.store.find(self.key, |entry| {
-            (self.options.status(entry) == Validity::Unconfirmed)
+            (self.options.validity(entry) == Validity::Unconfirmed)
                 .then(|| entry.read.revalidate(priority()))
         })
     }
@@ -75,7 +76,7 @@ impl<T> Miss<'_, T> {
     async fn reuse_or_load(&self, leader: &FlightLeader<T>, protection: Protection) -> Access<T> {
         let lapsed = self.core.store.find(self.key, |entry| {
             let generation = protection.generation.as_ref()?;
-            let is_candidate = self.options.status(entry) == Validity::Lapsed
+            let is_candidate = self.options.validity(entry) == Validity::Lapsed
                 && generation.is_same_as(&entry.generation);
             let is_unbroken = || entry.read.is_unbroken();
             is_candidate.then(|| (entry.value.clone(), entry.loaded_at, is_unbroken()))

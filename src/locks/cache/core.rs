@@ -297,7 +297,7 @@ impl<T> Core<T> {
         }
         let hit = self.store.find(key, |entry| {
             let now = entry.read.ticket.now();
-            (options.status_at(entry, now) == Validity::Valid).then(|| Hit {
+            (options.validity_at(entry, now) == Validity::Valid).then(|| Hit {
                 is_due: options.is_due(entry, now),
                 value: entry.hit(),
             })
@@ -307,7 +307,7 @@ impl<T> Core<T> {
     }
 
     pub fn valid_value(&self, options: &Options, key: &str) -> Option<Arc<T>> {
-        let is_valid = |entry: &Entry<T>| options.status(entry) == Validity::Valid;
+        let is_valid = |entry: &Entry<T>| options.validity(entry) == Validity::Valid;
         self.store.find(key, |entry| is_valid(entry).then(|| entry.hit()))
     }
 
@@ -332,7 +332,7 @@ impl<T> Core<T> {
     }
 
     pub fn remove_if(&self, options: &Options, key: &str, validity: Validity) {
-        if let Some(entry) = self.store.remove_if(key, |it| options.status(it) == validity) {
+        if let Some(entry) = self.store.remove_if(key, |it| options.validity(it) == validity) {
             match options.time_left(&entry).is_zero() {
                 true => self.count_removal(&entry, Removal::MaxAge),
                 false => self.count_removal(&entry, Removal::Lost),

@@ -54,9 +54,9 @@ pub enum Next<T, E> {
     Load(LoadKey<T>),
 }
 
-/// The result of one turn as a leader or a follower.
+/// The result of one step as a leader or a follower.
 #[allow(clippy::large_enum_variant, reason = "as for `Next`")]
-enum Turn<T, E> {
+enum Step<T, E> {
     End(Next<T, E>),
     StartOver,
 }
@@ -121,15 +121,15 @@ impl<'a, T> Miss<'a, T> {
         self.entry.session().capabilities().require(Feature::ContentionEvents)?;
         loop {
             let joined = self.joined.take().map(Participant::Follower);
-            let turn = match joined.unwrap_or_else(|| self.join(limits)) {
+            let step = match joined.unwrap_or_else(|| self.join(limits)) {
                 Participant::Leader(leader) => self.lead(leader, limits).await?,
                 Participant::Follower(flight) => {
                     Box::pin(self.follow(&flight, limits, own_error)).await?
                 }
             };
-            match turn {
-                Turn::End(next) => return Ok(next),
-                Turn::StartOver => limits.start_over(),
+            match step {
+                Step::End(next) => return Ok(next),
+                Step::StartOver => limits.start_over(),
             }
         }
     }
@@ -176,25 +176,25 @@ impl<'a, T> Miss<'a, T> {
         flight: &Arc<Flight<T>>,
         limits: &mut LookupLimits,
         own_error: OwnError<E>,
-    ) -> Result<Turn<T, E>, LockError> {
+    ) -> Result<Step<T, E>, LockError> {
         let follower = Follower {
             miss: self,
             flight,
             limits,
         };
-        let load_alone = |protection| Turn::End(Next::Load(self.load_key(None, protection)));
+        let load_alone = |protection| Step::End(Next::Load(self.load_key(None, protection)));
         Ok(match follower.follow().await {
             FollowResult::Finished(Outcome::LockFailed(error)) if !limits.may_read_through() => {
                 return Err(error.clone());
             }
             FollowResult::Finished(Outcome::LockFailed(_) | Outcome::Abandoned)
-            | FollowResult::Left => Turn::StartOver,
+            | FollowResult::Left => Step::StartOver,
             FollowResult::Finished(outcome) => match self.accept(outcome, own_error) {
-                Some(next) => Turn::End(next),
+                Some(next) => Step::End(next),
                 None => {
                     tracing::trace!(lock = &*self.entry.name, "a shared load was of no use");
                     limits.on_useless_load();
-                    Turn::StartOver
+                    Step::StartOver
                 }
             },
             FollowResult::TookOver(leader) => {
@@ -202,16 +202,16 @@ impl<'a, T> Miss<'a, T> {
                 // The first load can finish while this one still waits behind a writer.
                 let outcome = tokio::select! {
                     biased;
-                    turn = self.lead(leader, limits) => return turn,
+                    step = self.lead(leader, limits) => return step,
                     outcome = flight.outcome() => outcome,
                 };
-                self.accept(outcome, own_error).map_or(Turn::StartOver, Turn::End)
+                self.accept(outcome, own_error).map_or(Step::StartOver, Step::End)
             }
             FollowResult::GaveUp(GiveUp::ReadThrough) => load_alone(None),
             FollowResult::GaveUp(GiveUp::TimeOut) => return Err(self.timed_out()),
             FollowResult::LoadBeside(read) => match self.read_lock().lock_beside(&read).await {
                 Some(protection) => load_alone(Some(protection)),
-                None => Turn::StartOver,
+                None => Step::StartOver,
             },
         })
     }
@@ -245,7 +245,7 @@ impl<'a, T> Miss<'a, T> {
         &self,
         leader: FlightLeader<T>,
         limits: &LookupLimits,
-    ) -> Result<Turn<T, E>, LockError> {
+    ) -> Result<Step<T, E>, LockError> {
         let access = {
             let access = pin!(self.within(limits, self.access(&leader)));
             flight::drive(&[&leader], access).await
@@ -253,7 +253,7 @@ impl<'a, T> Miss<'a, T> {
         let protection = match access {
             // Each follower checks the entry against its own `max_age`.
             Ok(Waited::Locked(Access::Revalidated(value))) => {
-                return Ok(Turn::End(Next::Value(value)));
+                return Ok(Step::End(Next::Value(value)));
             }
             Ok(Waited::Locked(Access::Locked(protection))) => Some(protection),
             Ok(Waited::ReadThrough) => None,
@@ -268,8 +268,8 @@ impl<'a, T> Miss<'a, T> {
         // If the caller was not polled for a while, a follower or a writer may have taken its place.
         let key = self.load_key(Some(leader), protection);
         Ok(match key.may_start() {
-            true => Turn::End(Next::Load(key)),
-            false => Turn::StartOver,
+            true => Step::End(Next::Load(key)),
+            false => Step::StartOver,
         })
     }
 

@@ -84,8 +84,8 @@ impl Options {
         })
     }
 
-    pub fn status<T>(&self, entry: &Entry<T>) -> Validity {
-        self.status_at(entry, entry.read.ticket.now())
+    pub fn validity<T>(&self, entry: &Entry<T>) -> Validity {
+        self.validity_at(entry, entry.read.ticket.now())
     }
 
     /// Returns whether a hit on `entry` should start a refresh.
@@ -97,7 +97,7 @@ impl Options {
     }
 
     #[inline]
-    pub fn status_at<T>(&self, entry: &Entry<T>, now: Instant) -> Validity {
+    pub fn validity_at<T>(&self, entry: &Entry<T>, now: Instant) -> Validity {
         match entry.read.ticket.validity_at(now) {
             Validity::Invalid => Validity::Invalid,
             _ if self.max_age.is_some_and(|age| now - entry.loaded_at >= age) => Validity::Invalid,

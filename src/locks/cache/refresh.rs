@@ -219,7 +219,7 @@ impl<T: Send + Sync + 'static> Refresh<T> {
     }
 
     fn is_still_valid(&self, target: &Target<T>) -> bool {
-        let is_valid = |entry: &Entry<T>| Options::default().status(entry) == Validity::Valid;
+        let is_valid = |entry: &Entry<T>| Options::default().validity(entry) == Validity::Valid;
         self.core.store.find(self.key(target), |it| Some(target.is(it) && is_valid(it)))
             == Some(true)
     }

@@ -367,7 +367,7 @@ impl Traffic {
         } else {
             2
         };
-        // A write of several keys starts over with twice the patience, so it takes a few passes.
+        // A write of several keys starts over with twice the timeout, so it takes a few passes.
         let passes = if self.written_rows > 0 { 6 } else { 1 };
         passes * (loads * self.load + self.slack)
     }

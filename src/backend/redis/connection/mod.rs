@@ -95,7 +95,7 @@ pub struct Connection {
     history: Arc<ConnectionHistory>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
-    fails_fast: bool,
+    fails_if_refused: bool,
     close_signal: CloseSignal,
     /// A connection can end before its backend does, for example that to a former primary.
     supervisor: AbortHandle,
@@ -150,7 +150,7 @@ impl Connection {
             history,
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
-            fails_fast: config.fails_fast,
+            fails_if_refused: config.fails_if_refused,
             supervisor: runtime::spawn(close_signal.until_closed(supervisor.run(config))),
             close_signal,
         }
@@ -321,7 +321,7 @@ impl Connection {
         self.close_signal.ensure_open()?;
         let is_settled = |state: &State| match state {
             Err(error @ BackendError::Transient(_)) => {
-                self.fails_fast && error.is_connection_refused()
+                self.fails_if_refused && error.is_connection_refused()
             }
             _ => true,
         };

@@ -313,7 +313,7 @@ impl State {
         } else {
             Demand::Releases
         };
-        self.limit.set_caller_timeout(self.timeouts.typical_timeout());
+        self.limit.set_caller_timeout(self.timeouts.exceeded_timeout());
         self.limit.on_reply(sent, demand, now);
         self.replied_at = Some(now);
         Vec::new()

@@ -39,7 +39,7 @@ impl CallerTimeouts {
     }
 
     /// Returns the longest wait that was given up, if replies are too slow for typical callers.
-    pub fn typical_timeout(&self) -> Option<Duration> {
+    pub fn exceeded_timeout(&self) -> Option<Duration> {
         let is_typical = TYPICAL * self.given_up > self.requests;
         (is_typical && self.slow_replies > TOLERATED).then_some(self.longest_wait)
     }
@@ -52,22 +52,22 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Returns the verdict after `given_up` of 200 requests were given up after a second.
-    fn typical_timeout(given_up: u32, round_trip: Option<Duration>) -> Option<Duration> {
+    fn exceeded_timeout(given_up: u32, round_trip: Option<Duration>) -> Option<Duration> {
         let mut timeouts = CallerTimeouts::default();
         (0..200).for_each(|_| timeouts.on_request());
         (0..given_up).for_each(|_| timeouts.on_give_up(SECOND, round_trip));
-        timeouts.typical_timeout()
+        timeouts.exceeded_timeout()
     }
 
     #[test]
     fn slow_replies_count_only_if_many_callers_give_up() {
-        assert_eq!(typical_timeout(100, Some(SECOND)), Some(SECOND));
-        assert_eq!(typical_timeout(40, Some(SECOND)), None);
+        assert_eq!(exceeded_timeout(100, Some(SECOND)), Some(SECOND));
+        assert_eq!(exceeded_timeout(40, Some(SECOND)), None);
     }
 
     #[test]
     fn timeouts_in_the_backlog_do_not_count() {
-        assert_eq!(typical_timeout(200, None), None);
-        assert_eq!(typical_timeout(200, Some(SECOND / 3)), None);
+        assert_eq!(exceeded_timeout(200, None), None);
+        assert_eq!(exceeded_timeout(200, Some(SECOND / 3)), None);
     }
 }

@@ -21,7 +21,7 @@ pub struct Record {
 impl Log {
     pub fn spawn(
         &self,
-        patience: Option<Duration>,
+        caller_timeout: Option<Duration>,
         operation: impl Future<Output = Outcome> + Send + 'static,
     ) {
         let mut records = self.0.lock().unwrap();
@@ -32,7 +32,7 @@ impl Log {
             outcome: None,
         });
         tokio::spawn(async move {
-            let outcome = match patience {
+            let outcome = match caller_timeout {
                 Some(limit) => timeout(limit, operation).await.ok(),
                 None => Some(operation.await),
             };

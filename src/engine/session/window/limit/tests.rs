@@ -105,7 +105,7 @@ fn clients_that_join_a_busy_server_do_not_lengthen_its_queue() {
 
 /// As on a SQL server whose transactions wait for each other's locks.
 #[test]
-fn uneven_delay_is_not_taken_for_distance() {
+fn uneven_delay_is_not_taken_for_propagation_delay() {
     let (mut limit, mut now) = after_replies([1, 1]);
     for millis in [400, 600].repeat(20) {
         let sent = limit.on_send(limit.limit as u32, now);
@@ -195,10 +195,10 @@ fn no_burst_follows_a_late_reply_until_the_backlog_is_gone() {
 #[test]
 fn burst_needs_a_server_that_replies_promptly() {
     let (mut limit, now) = after_replies([103, 100]);
-    let page = limit.on_send(1000, now);
+    let batch = limit.on_send(1000, now);
     assert!(!limit.has_room() && limit.has_room_in_burst(now));
     assert!(!limit.has_room_in_burst(now + SECOND), "no reply yet");
-    limit.on_reply(page, Demand::Met, now + SECOND);
+    limit.on_reply(batch, Demand::Met, now + SECOND);
     assert!(!limit.has_room_in_burst(now + SECOND), "a late reply");
 }
 
