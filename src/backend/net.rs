@@ -1,5 +1,5 @@
 //! Host name resolution that neither delays process exit nor waits for an unreachable address,
-//! and the Unix sockets of SQL servers.
+//! and Unix sockets.
 
 use std::collections::VecDeque;
 use std::io;
@@ -62,7 +62,7 @@ pub async fn connect_unix(path: &Path) -> io::Result<tokio::net::UnixStream> {
     tokio::net::UnixStream::connect(path).await
 }
 
-/// Spares callers a conditional: [`Address::parse`] has already rejected the path.
+/// Spares callers a conditional: every URL parser has already rejected the path.
 #[cfg(not(unix))]
 pub async fn connect_unix(_: &Path) -> io::Result<TcpStream> {
     Err(io::ErrorKind::Unsupported.into())

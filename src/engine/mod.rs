@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`multi`] | Acquires all or any of several names |
 //! | [`acquire`] | The per-name table; re-enters one name, or picks a strategy and runs it |
-//! | [`reentry`] | The record of each holder, and the call path and owners that find it |
+//! | [`reentry`] | The record of each holder, and the call stack and owners that find it |
 //! | [`local`] | Shares tickets between the tasks of one client |
 //! | [`cache`] | The holds of cached values, and their volume leases |
 //! | [`lease`] | One ticket's requests, from acquire to release, and the watchdog |

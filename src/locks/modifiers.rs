@@ -1,4 +1,4 @@
-//! The methods that change how a [`Lock`] is acquired or held.
+//! The methods that change how a [`Lock`] is acquired or held. `fail_fast` has its own module.
 
 use std::sync::Arc;
 use std::time::Duration;

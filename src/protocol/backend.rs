@@ -104,15 +104,16 @@ pub trait Backend: Send + Sync + 'static {
 
     // ----- Connection -----
 
-    /// Returns whether a new request is worth sending, because it would not fail at once. Otherwise a
-    /// lookup with `read_through_after` bypasses its cache without waiting.
+    /// Returns whether a new request is worth sending now.
     ///
-    /// Redlock, etcd and ZooKeeper accept requests until they are closed. A cluster always does.
+    /// Redlock, etcd and ZooKeeper accept requests until they are closed. A cluster always returns
+    /// `true`, because the answer depends on the key.
     fn accepts_requests(&self) -> bool {
         true
     }
 
     /// Like [`accepts_requests`](Self::accepts_requests), for the server that stores the lock `name`.
+    /// If it is `false`, a lookup with `read_through_after` bypasses its cache without waiting.
     ///
     /// A backend that returns `false` must be trying to reconnect, since no failed request may follow.
     /// A cluster therefore refreshes its slots.

@@ -1,4 +1,6 @@
-//! The facts about a backend that do not change once it has connected.
+//! What a backend supports, and the constants that the engine adapts to.
+//!
+//! Some are known only once it has connected, and PostgreSQL's follow its schema, so do not cache them.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Waiters far back in a queue rest. The simulation's `far` tests check their bounds.
+//! Waiters far back in a queue back off. The simulation's `waiter_backoff` tests check their bounds.
 
 use lockwright::{Client, LockError};
 

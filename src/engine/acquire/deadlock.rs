@@ -35,12 +35,12 @@ enum SuspectGuard {
     /// A bare guard, identified by its token because the ticket can pass to another task.
     Ticket(Arc<Ticket>, i64),
     Holder(Arc<Holder>, GuardId),
-    /// An enclosing `with` that holds a permit of the same semaphore.
+    /// An enclosing call that holds a permit of the same semaphore.
     Permit {
         holder: Arc<Holder>,
         guard: GuardId,
     },
-    /// An enclosing `with` of another client, which may or may not use the waiter's backend.
+    /// An enclosing call of another client, which may or may not use the waiter's backend.
     OtherClient {
         holder: Arc<Holder>,
         guard: GuardId,

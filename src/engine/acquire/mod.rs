@@ -36,7 +36,7 @@ pub type AcquireResult = Result<Option<GuardPart>, LockError>;
 /// The holder that an acquire can re-enter.
 struct Found {
     holder: Arc<Holder>,
-    /// The guard of the innermost enclosing `with`, which may belong to another holder.
+    /// The guard of the innermost enclosing call, which may belong to another holder.
     caller: Option<GuardView>,
     owner_slot: Option<Arc<OwnerSlot>>,
 }
@@ -148,7 +148,7 @@ impl Acquire<'_> {
             && (self.enclosing(entry).is_some() || self.is_held_by_caller(entry))
     }
 
-    /// Returns the guard of the innermost enclosing `with` of this lock, and whether it is held.
+    /// Returns the guard of the innermost enclosing call of this lock, and whether it is held.
     pub fn enclosing(&self, entry: &LockEntry) -> Option<(GuardView, bool)> {
         // A second acquire of a semaphore needs a second permit.
         if self.options.kind.is_semaphore() {
@@ -159,7 +159,7 @@ impl Acquire<'_> {
         })
     }
 
-    /// Looks for the holder of the current owner, and then for that of an enclosing `with`.
+    /// Looks for the holder of the current owner, and then for that of an enclosing call.
     fn find(&self, entry: &LockEntry) -> Result<Option<Found>, LockError> {
         let caller = match self.enclosing(entry) {
             Some((_, false)) => return Err(LockError::Lost),

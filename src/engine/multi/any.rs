@@ -9,7 +9,7 @@ use crate::engine::acquire::table::LockEntry;
 use crate::engine::acquire::{Acquire, AcquireResult};
 use crate::error::LockError;
 
-/// Acquires whichever entry becomes available first, or re-enters that of an enclosing `with`.
+/// Acquires whichever entry becomes available first, or re-enters that of an enclosing call.
 pub async fn acquire_any(
     acquire: Acquire<'_>,
     entries: &[Arc<LockEntry>],

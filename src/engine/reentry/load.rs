@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::sync::MutexExt;
 
-/// A running load. It is part of the call path, so callees record their waits here.
+/// A running load. It is part of the call stack, so callees record their waits here.
 pub struct Load {
     /// Identifies the cache.
     pub cache: usize,

@@ -10,7 +10,7 @@
 //! | Who enters, waits or gets `Deadlock`; when a guard expires; when the lock is released | [`record`] |
 //! | Which guards exclude each other | `record::levels` |
 //! | The order of waiting siblings | `record::gates` |
-//! | Which `with` encloses a caller | [`call_stack`] |
+//! | Which calls under a lock enclose the running code | [`call_stack`] |
 //! | Which holder an acquire enters, and the deadline that it inherits | [`acquire`](super::acquire) |
 //! | An owner's re-entry from another client into a caller's lock | `holder::loan` |
 //! | The switch between a write and a read hold | `holder::mode` |

@@ -16,13 +16,13 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 pub enum Runner {
     /// A bare guard, which this task acquired. It may have moved since.
     Task(User),
-    /// A `with` future that has suspended at least once.
+    /// The future of a call that has suspended at least once.
     Future(Weak<Probe>),
     /// Blocking work, which needs no polling.
     Blocking,
 }
 
-/// Finds out whether a `with` future is still being polled.
+/// Finds out whether the future of a call is still being polled.
 pub struct Probe {
     pub user: User,
     waker: AtomicWaker,

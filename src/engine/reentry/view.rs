@@ -19,7 +19,7 @@ pub struct GuardView {
     pub kind: Kind,
     /// The fencing token of the outermost acquire of this name.
     pub token: i64,
-    /// The guard's own `max_hold` deadline or that of an enclosing `with`, whichever is earlier.
+    /// The guard's own `max_hold` deadline or that of an enclosing call, whichever is earlier.
     pub deadline: Option<Instant>,
 }
 

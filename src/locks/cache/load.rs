@@ -29,7 +29,7 @@ pub struct LoadScope {
 }
 
 impl LoadScope {
-    /// Extends the current call path, which the load keeps if it moves to another task. `protections`
+    /// Extends the current call stack, which the load keeps if it moves to another task. `protections`
     /// are sorted by name.
     pub fn new(load: Arc<Load>, protections: PerKey<Option<Protection>>, options: Options) -> Self {
         let caller = CallStack::current();
@@ -118,7 +118,7 @@ impl LoadScope {
                 let Some(first) = self.reads().next().filter(|_| self.needs_locks()) else {
                     return pending().await;
                 };
-                // Each check wakes the task, which then looks at the other locks too. A guard that is
+                // Each check wakes the task, which then checks the other locks too. A guard that is
                 // evicted while others keep the ticket would not wake it.
                 while timeout(LOAD_CHECK_INTERVAL, first.lost()).await.is_err() {}
             };

@@ -37,7 +37,7 @@ pub struct BlockedLocks {
 #[derive(Default)]
 struct State {
     locks: BTreeMap<Arc<str>, Blocked>,
-    /// When the task looks at `locks` next. `None` if it is not running.
+    /// When the task checks `locks` next. `None` if it is not running.
     next_pass: Option<Instant>,
     revoked_at: Option<Instant>,
 }
@@ -123,7 +123,7 @@ impl BlockedLocks {
         self.pass_by(session, state, check_at);
     }
 
-    /// Makes the task look at the locks at `time`, unless it will do so earlier.
+    /// Makes the task check the locks at `time`, unless it will do so earlier.
     fn pass_by(
         self: &Arc<Self>,
         session: &Arc<Session>,

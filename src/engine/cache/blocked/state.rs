@@ -10,7 +10,7 @@
 //!
 //! | A writer that is | Sees | And then |
 //! |---|---|---|
-//! | Queued | A holder without a heartbeat yet, at the head of the queue | Repeats its request once, in case the message was lost |
+//! | Queued | A holder that has sent no heartbeat yet, while the writer is at the head | Repeats its request once, in case the message was lost |
 //! | Queued | An unresponsive holder, for the first time | Repeats its request if it is the head, and steps aside. It *awaits* all holds that caches have now |
 //! | Queued | An unresponsive holder of an awaited hold | The same again |
 //! | Queued | Any other holder | Stays, so it cannot starve: no new hold is granted or awaited |
@@ -117,7 +117,7 @@ pub struct Listing {
     pub waiters: Vec<TicketInfo>,
     pub sent_at: Instant,
     pub received_at: Instant,
-    /// How long a live holder may take to hear of a waiter.
+    /// How long a live holder may take to learn of a waiter.
     pub event_delay: Duration,
 }
 

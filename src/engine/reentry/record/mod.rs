@@ -61,7 +61,7 @@ pub struct GuardId(u64);
 pub struct Entrant<'a> {
     pub mode: Mode,
     pub owner: Option<&'a Owner>,
-    /// The guard of the innermost enclosing `with`, if it belongs to this holder.
+    /// The guard of the innermost enclosing call, if it belongs to this holder.
     pub caller: Option<GuardId>,
     pub deadline: Option<Instant>,
 }

@@ -2,7 +2,8 @@
 //!
 //! It is first in, first out until a caller gives up. Under overload, that order would serve only the
 //! callers that are about to time out, and none of them would stay to cache its value. So the queue
-//! uses a form of adaptive LIFO. It takes that caller's wait as the callers' timeout, and then prefers:
+//! uses a form of adaptive LIFO. It takes the longest wait that was given up as the callers' timeout,
+//! and then prefers:
 //!
 //! 1. The oldest request that has waited for twice as long, since its caller has a longer timeout.
 //! 2. The oldest one that can still get its reply within half of that time.

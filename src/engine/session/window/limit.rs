@@ -47,9 +47,10 @@ const SPARE_SHARE: f64 = 0.5;
 /// allowance for jitter is limited to this share of their timeout.
 const SHARE_OF_TIMEOUT: f64 = 1.0 / 6.0;
 
-/// A reply is late if it exceeds the shortest recent round trip by this, plus a share of the base one.
+/// A reply is late if it exceeds the shortest recent round trip by this, plus a share of the
+/// long-term minimum, or of a steady recent one.
 const QUEUE_ALLOWANCE: Duration = Duration::from_millis(50);
-const SHARE_OF_BASE: f64 = 0.5;
+const SHARE_OF_MINIMUM: f64 = 0.5;
 
 /// A round trip is recent for one or two epochs. On a slow server, an epoch is several round trips.
 const MIN_EPOCH: Duration = Duration::from_secs(1);
@@ -66,7 +67,7 @@ const MAX_BASE_ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The base round trip is the shortest one, less this multiple of its difference from the next.
 const VARIATION_PENALTY: u32 = 4;
 
-/// Each request of a limit that a server sustains is evidence of this much propagation delay.
+/// A sustained limit of n requests implies a propagation delay of n times this.
 const DELAY_PER_REQUEST: Duration = FAST_REQUEST.saturating_mul(2);
 
 /// There are no bursts for this long after a late reply or a failure.
@@ -284,14 +285,15 @@ impl Limit {
             return QUEUE_ALLOWANCE;
         };
         // The allowance must not grow with a standing queue, or each queue would allow a longer one. But
-        // a limit becomes large only if the delay is steady, which shows a new base round trip.
-        let base = recent.get().min(DELAY_PER_REQUEST.mul_f64(self.limit));
-        recent.get() + allowance(base.max(long_term.get()))
+        // a limit becomes large only if the delay is steady, which shows that the propagation delay
+        // has grown.
+        let steady = recent.get().min(DELAY_PER_REQUEST.mul_f64(self.limit));
+        recent.get() + allowance(steady.max(long_term.get()))
     }
 }
 
-fn allowance(base: Duration) -> Duration {
-    QUEUE_ALLOWANCE + base.mul_f64(SHARE_OF_BASE)
+fn allowance(minimum: Duration) -> Duration {
+    QUEUE_ALLOWANCE + minimum.mul_f64(SHARE_OF_MINIMUM)
 }
 
 impl RoundTrips {
