@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::TryFutureExt;
 use smallvec::smallvec;
+use tokio::task::JoinHandle;
 use tracing::Instrument;
 
 use super::core::Core;
@@ -105,12 +106,19 @@ impl<T> Core<T> {
         if is_inline {
             return run.await?.map_err(LoadError::Load);
         }
-        let task = self.locks.session().tasks.runtime().spawn(run.in_current_span());
-        match task.await.map_err(|error| error.try_into_panic()) {
+        match self.spawn_load(run).await.map_err(|error| error.try_into_panic()) {
             Ok(result) => result?.map_err(LoadError::Load),
             Err(Ok(payload)) => panic::resume_unwind(payload),
             Err(Err(_)) => Err(LockError::Closed.into()),
         }
+    }
+
+    /// Separate, to keep its copies of `run` out of the stack frame of each nested load.
+    fn spawn_load<F>(&self, run: F) -> JoinHandle<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        self.locks.session().tasks.runtime().spawn(run.in_current_span())
     }
 }
 
