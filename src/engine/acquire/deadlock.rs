@@ -48,6 +48,13 @@ enum SuspectGuard {
     },
 }
 
+/// The holders of a semaphore can share a token, and the tasks of a client can share a ticket.
+#[derive(PartialEq)]
+struct AcquireId {
+    ticket_sequence: u64,
+    token: i64,
+}
+
 impl Acquire<'_> {
     /// Returns the guard in this task that the acquire, which has just begun to wait, waits for.
     pub fn suspect(&self, entry: &Arc<LockEntry>) -> Option<Suspect> {
@@ -113,14 +120,14 @@ impl Suspect {
     /// Logs a warning if the guard turns out to be stuck. Completes after that, or once it has ended.
     pub async fn watch(&self) {
         loop {
-            let last_token = self.last_token();
+            let before = self.latest_acquire();
             sleep(CHECK_INTERVAL).await;
             let Some(runner) = self.runner() else {
                 return;
             };
             let cause = match (&self.guard, runner) {
                 (SuspectGuard::OtherClient { .. }, _) if !self.holds_same_lock().await => return,
-                (SuspectGuard::Permit { .. }, _) if self.last_token() != last_token => continue,
+                (SuspectGuard::Permit { .. }, _) if self.latest_acquire() != before => continue,
                 (SuspectGuard::Permit { .. }, _) => DeadlockCause::NestedPermit,
                 _ if !self.conflicts() => continue,
                 (SuspectGuard::OtherClient { .. }, _) => DeadlockCause::OtherClient,
@@ -137,13 +144,16 @@ impl Suspect {
         }
     }
 
-    /// Returns the token of this client's latest acquire of the name, if that is still held.
-    fn last_token(&self) -> Option<i64> {
+    /// Returns this client's latest acquire of the name, if that is still held.
+    fn latest_acquire(&self) -> Option<AcquireId> {
         let ticket = match self.entry.last_acquire()? {
             LastAcquire::Ticket(ticket) => ticket.upgrade()?,
             LastAcquire::Holder(holder) => holder.upgrade()?.ticket(),
         };
-        Some(ticket.last_token())
+        Some(AcquireId {
+            ticket_sequence: ticket.sequence,
+            token: ticket.last_token(),
+        })
     }
 
     /// Returns what runs under the guard, while that is held by the current task.
