@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use super::sockets::connections_to;
+use super::sockets::Descriptors;
 use crate::Client;
 use crate::backend::BackendOptions;
 use crate::backend::policy::ConnectionPolicy;
@@ -34,8 +34,8 @@ pub struct Deployment {
     proxies: Vec<Proxy>,
     /// The servers that a client discovers, and connects to without a proxy.
     discovered_ports: Vec<u16>,
-    /// The connections with which the fixtures reserve those ports.
-    fixture_connections: usize,
+    /// Includes the connections with which the fixtures reserve those ports.
+    at_start: Descriptors,
 }
 
 impl Deployment {
@@ -43,7 +43,7 @@ impl Deployment {
         Self {
             url,
             proxies,
-            fixture_connections: connections_to(&discovered_ports),
+            at_start: Descriptors::current(),
             discovered_ports,
         }
     }
@@ -165,7 +165,7 @@ impl Deployment {
     fn connections(&self) -> usize {
         let mut ports = self.discovered_ports.clone();
         ports.extend(self.proxies.iter().map(Proxy::port));
-        connections_to(&ports) - self.fixture_connections
+        self.at_start.later_connections_to(&ports)
     }
 
     fn attempts(&self) -> usize {
