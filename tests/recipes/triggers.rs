@@ -17,7 +17,8 @@ use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{Job, hosts};
 
 fn trigger_rebuild(client: &Client, job: impl Job) -> JoinHandle<Result<()>> {
-    let (next, running) = (client.lock("rebuild:next"), client.lock("rebuild"));
+    let next = client.fair_lock("rebuild:next"); // `keep_free` could retain a plain lock
+    let running = client.lock("rebuild");
     // A task of its own, because the merged triggers depend on this one.
     tokio::spawn(async move {
         let Some(next) = next.try_lock().await? else {
@@ -84,6 +85,18 @@ async fn few_runs_see_every_edit() -> Result<()> {
             (site.missed_edits(), site.runs.load(SeqCst)),
             (0, 3 * burst)
         );
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn keep_free_loses_no_trigger() -> Result<()> {
+    let site = Arc::<Site>::default();
+    let first = Client::connect("memory://triggers").keep_free().await?;
+    let second = Client::connect("memory://triggers").keep_free().await?;
+    for host in [&first, &second, &first] {
+        site.edit(host).await??;
+        assert_eq!(site.missed_edits(), 0);
     }
     Ok(())
 }
