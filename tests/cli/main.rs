@@ -17,6 +17,7 @@ mod ls;
 mod notices;
 mod options;
 mod output;
+mod overdue_alert;
 mod release;
 mod run;
 mod run_descendants;
