@@ -69,14 +69,17 @@ async fn fence(
     Ok(())
 }
 
-async fn pay(
+async fn pay<F>(
     client: &Client,
     order: i64,
     account: i64,
-    charge_and_record: impl Future<Output = Result<StatusCode>> + Send + 'static,
-) -> StatusCode {
+    charge_and_record: impl FnOnce(Held) -> F + Send + 'static,
+) -> StatusCode
+where
+    F: Future<Output = Result<StatusCode>> + Send + 'static,
+{
     let locks = client.lock_all([format!("order:{order}"), format!("account:{account}")]);
-    write(locks, |_| charge_and_record).await
+    write(locks, charge_and_record).await
 }
 
 async fn serve(

@@ -14,7 +14,7 @@ async fn every_charge_is_recorded() -> Result<()> {
     let (faults, recorded) = (client.faults()?, Arc::new(Mutex::new(Vec::new())));
     let payment = |id| {
         let recorded = recorded.clone();
-        pay(&client, id, id, async move {
+        pay(&client, id, id, async move |_| {
             sleep(4 * SECOND).await;
             recorded.lock().await.push(id);
             Ok(StatusCode::OK)
@@ -45,7 +45,7 @@ async fn failure_of_a_nested_lock_is_not_taken_for_not_started() -> Result<()> {
     let (faults, ledger) = (client.faults()?, client.lock("ledger").fail_fast());
     let charges = Arc::new(AtomicU32::new(0));
     let charged = charges.clone();
-    let status = pay(&client, 1, 1, async move {
+    let status = pay(&client, 1, 1, async move |_| {
         charged.fetch_add(1, Relaxed);
         faults.start_outage();
         let error = ledger.call(async |_| Ok::<_, LockError>(())).await.unwrap_err();
