@@ -81,7 +81,8 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 /// | [`Guard::with_blocking`] | Run CPU-bound work from async code | Continues |
 /// | [`Guard::run`] | Run a future that does not lock this name again | Is cancelled |
 ///
-/// Work cannot re-enter a bare guard or that of `Guard::run`, except in the scope of an [`Owner`].
+/// Work cannot re-enter a bare guard, except in the scope of an [`Owner`]. The same holds under
+/// `Guard::run`, unless that guard is itself a re-entry.
 ///
 /// # Cancel safety
 ///
