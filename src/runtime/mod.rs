@@ -108,8 +108,9 @@ fn spawn_boxed(runtime: &Handle, future: BoxFuture<'static, ()>) -> AbortHandle 
 /// After `fork`, the child must connect a new [`Client`](crate::Client), which gets threads of its
 /// own. The clients, guards and caches that the child inherits belong to the parent. In the child,
 /// their requests fail with [`LockError::Refused`](crate::LockError::Refused), and they release
-/// nothing. They receive no events either, so an inherited cache can return a stale value. Do not
-/// fork within `block_on`.
+/// nothing. They receive no events either, so an inherited cache can return a stale value. With
+/// [`keep_free`](crate::Connect::keep_free), both processes can hold a lock that an inherited client
+/// had retained. Do not fork within `block_on`.
 ///
 /// # Panics
 ///
