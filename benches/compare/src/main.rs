@@ -58,7 +58,7 @@ fn compare(row_filter: &str, library_filter: &str) -> Result {
     }
     println!("{}", results.tables());
     if row_filter.is_empty() && library_filter.is_empty() {
-        results.write_to_manual()?;
+        results.publish()?;
     }
     Ok(())
 }
