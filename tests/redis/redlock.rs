@@ -1,5 +1,7 @@
 //! Redlock: a lock is held while a majority of independent servers grants it.
 
+mod listing;
+
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -82,6 +84,11 @@ fn is_free(server: &Server) -> bool {
     let mut connection = server.connection();
     let keys = connection.ok(&["KEYS", "*}"]).strings();
     keys.iter().all(|key| connection.ok(&["HLEN", key]).int() <= 1)
+}
+
+/// The number of waiters for the lock `a` on `server`.
+fn queue_length(server: &Server) -> i64 {
+    server.connection().ok(&["LLEN", "lockwright:{a}:queue"]).int()
 }
 
 fn partition(proxy: &Proxy) {
@@ -441,10 +448,6 @@ async fn split_vote_with_an_owner_resolves() -> Result {
     let (servers, proxies, [holder, with_owner, plain]) = start_quorum(MEDIUM_LEASE).await?;
     proxies.iter().for_each(|proxies| partition(&proxies[0]));
     let guard = holder.lock("a").await?;
-    let queue_length = |server: &Server| {
-        let length = server.connection().ok(&["LLEN", "lockwright:{a}:queue"]);
-        length.int()
-    };
     let cycle = async |client: Client| anyhow::Ok(client.lock("a").await?.unlock().await?);
     let first = tokio::spawn(async move { Owner::new().scope(cycle(with_owner)).await });
     eventually("the first waiter", || queue_length(&servers[1]) == 1).await;

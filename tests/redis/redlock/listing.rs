@@ -1,0 +1,55 @@
+//! What `inspect` reports while the waiters for one lock are queued at different servers.
+
+use lockwright::Client;
+
+use super::{LEASE, is_free, partition, queue_length, start_quorum};
+use crate::Result;
+use crate::support::time::eventually;
+
+async fn waiter_labels(client: &Client) -> Result<Vec<String>> {
+    let locks = client.inspect("a").await?;
+    assert_eq!(locks[0].holders.len(), 1);
+    Ok(locks[0].waiters.iter().map(|it| it.label.clone().unwrap()).collect())
+}
+
+/// The oldest waiter gets the first server's vote, so all later ones queue there, behind it.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn waiter_with_a_vote_is_listed_first() -> Result {
+    let (servers, proxies, [holder, waiter]) = start_quorum(LEASE).await?;
+    partition(&proxies[0][0]);
+    let _guard = holder.fair_lock("a").await?;
+
+    let wait = |label| tokio::spawn(waiter.fair_lock("a").label(label).lock());
+    wait("first");
+    eventually("the first waiter", || queue_length(&servers[1]) == 1).await;
+    assert!(!is_free(&servers[0]));
+    for (label, length) in [("second", 1), ("third", 2)] {
+        wait(label);
+        eventually(label, || queue_length(&servers[0]) == length).await;
+    }
+    assert_eq!(waiter_labels(&waiter).await?, ["first", "second", "third"]);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn waiter_that_cannot_reach_the_first_server_is_listed_once() -> Result {
+    let (servers, proxies, [holder, waiter, cut_off]) = start_quorum(LEASE).await?;
+    let _guard = holder.fair_lock("a").await?;
+
+    let wait = |client: &Client, label| tokio::spawn(client.fair_lock("a").label(label).lock());
+    for (label, length) in [("first", 1), ("second", 2)] {
+        wait(&waiter, label);
+        eventually(label, || queue_length(&servers[0]) == length).await;
+    }
+    partition(&proxies[2][0]);
+    wait(&cut_off, "third");
+    eventually("the third waiter", || queue_length(&servers[1]) == 1).await;
+    assert_eq!(waiter_labels(&holder).await?, ["first", "second", "third"]);
+
+    proxies[2][0].refuse(false);
+    eventually("it to queue twice", || queue_length(&servers[0]) == 3).await;
+    assert_eq!(waiter_labels(&holder).await?, ["first", "second", "third"]);
+    Ok(())
+}
