@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
+use crate::clients::{wait_for_all_servers, wait_for_waiters, wait_until_no_locks};
 use crate::support::progress::count_reaches;
 use crate::support::proxy::{Direction, Fault, Proxy};
 use crate::support::redlock::aged_proxy;
@@ -52,14 +52,8 @@ async fn start_quorum<const N: usize>(
         Client::connect(url(proxies.each_ref().map(Proxy::port), lease)).into_future()
     };
     let clients = try_join_all(proxies.each_ref().map(connect)).await?;
-    // Connecting waits only for a majority, and a hold without a spare vote tolerates no failure.
-    with_timeout("all connections", async {
-        for client in &clients {
-            while client.info().await?.iter().any(|(_, report)| report.is_err()) {}
-        }
-        anyhow::Ok(())
-    })
-    .await?;
+    // A hold without a spare vote tolerates no failure.
+    try_join_all(clients.iter().map(wait_for_all_servers)).await?;
     Ok((
         servers,
         proxies,

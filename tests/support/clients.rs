@@ -24,6 +24,17 @@ pub async fn connect_patiently(connect: Connect) -> Client {
     client
 }
 
+/// Waits until a Redlock client has reached all of its servers. Connecting waits only for a majority.
+pub async fn wait_for_all_servers(client: &Client) -> anyhow::Result<()> {
+    with_timeout("all connections", async {
+        while client.info().await?.iter().any(|(_, report)| report.is_err()) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        Ok(())
+    })
+    .await
+}
+
 /// [`wait_for_waiters()`] for a client of any build. Each build has its own `Client` type.
 macro_rules! wait_for_waiters {
     ($client:expr, $name:expr, $count:expr) => {{

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use lockwright::{Client, Guard, Lock, LockError};
+use lockwright::{Client, Connect, Guard, Lock, LockError};
 use tokio::task::JoinHandle;
 
 use crate::SECOND;
+use crate::clients::wait_for_all_servers;
 use crate::support::cluster::Cluster;
 use crate::support::redlock::Quorum;
 use crate::support::sentinel::Group;
@@ -92,9 +93,20 @@ impl Backend {
         !self.url().starts_with("zookeeper")
     }
 
+    /// Connects a client that has its own settings. On Redlock, it first reaches every server,
+    /// because a late connection can reorder waiters and makes caches confirm their entries.
+    pub async fn connect(&self, connect: Connect) -> anyhow::Result<Client> {
+        let client = connect.await?;
+        if self.is_redlock() {
+            wait_for_all_servers(&client).await?;
+        }
+        Ok(client)
+    }
+
     /// Connects a new client, which the server treats like a separate process.
     pub async fn client(&self) -> Client {
-        let client = Client::connect(self.url()).await.expect("connect to the server");
+        let client =
+            self.connect(Client::connect(self.url())).await.expect("connect to the server");
         // On a cluster, this opens the connection to every node before the case starts.
         client.inspect("*").await.expect("the request should succeed");
         client

@@ -27,7 +27,9 @@ impl Outage {
     /// Like [`prepare`](Self::prepare), for a client that waits only for `unavailable_after`.
     pub async fn with_limit(backend: &Backend, unavailable_after: Duration) -> Result<Self> {
         let (url, proxies) = behind_proxies(backend)?;
-        let client = Client::connect(url).unavailable_after(unavailable_after).await?;
+        let client = backend
+            .connect(Client::connect(url).unavailable_after(unavailable_after))
+            .await?;
         Ok(Self::new(client, proxies))
     }
 
