@@ -1,15 +1,26 @@
 //! What `inspect` reports while the waiters for one lock are queued at different servers.
 
 use lockwright::Client;
+use tokio::time::sleep;
 
 use super::{LEASE, is_free, partition, queue_length, start_quorum};
-use crate::Result;
-use crate::support::time::eventually;
+use crate::support::time::{eventually, with_timeout};
+use crate::{MILLI, Result};
 
-async fn waiter_labels(client: &Client) -> Result<Vec<String>> {
-    let locks = client.inspect("a").await?;
-    assert_eq!(locks[0].holders.len(), 1);
-    Ok(locks[0].waiters.iter().map(|it| it.label.clone().unwrap()).collect())
+/// Polls, because a listing leaves out a server whose reply is late.
+async fn wait_for_listing(client: &Client, labels: [&str; 3]) -> Result {
+    with_timeout("a listing with one holder and all waiters", async {
+        loop {
+            for lock in client.inspect("a").await? {
+                let waiters = lock.waiters.iter().map(|it| it.label.as_deref());
+                if lock.holders.len() == 1 && waiters.eq(labels.map(Some)) {
+                    return Ok(());
+                }
+            }
+            sleep(10 * MILLI).await;
+        }
+    })
+    .await
 }
 
 /// The oldest waiter gets the first server's vote, so all later ones queue there, behind it.
@@ -23,13 +34,12 @@ async fn waiter_with_a_vote_is_listed_first() -> Result {
     let wait = |label| tokio::spawn(waiter.fair_lock("a").label(label).lock());
     wait("first");
     eventually("the first waiter", || queue_length(&servers[1]) == 1).await;
-    assert!(!is_free(&servers[0]));
+    eventually("its vote", || !is_free(&servers[0])).await;
     for (label, length) in [("second", 1), ("third", 2)] {
         wait(label);
         eventually(label, || queue_length(&servers[0]) == length).await;
     }
-    assert_eq!(waiter_labels(&waiter).await?, ["first", "second", "third"]);
-    Ok(())
+    wait_for_listing(&waiter, ["first", "second", "third"]).await
 }
 
 #[tokio::test]
@@ -46,10 +56,9 @@ async fn waiter_that_cannot_reach_the_first_server_is_listed_once() -> Result {
     partition(&proxies[2][0]);
     wait(&cut_off, "third");
     eventually("the third waiter", || queue_length(&servers[1]) == 1).await;
-    assert_eq!(waiter_labels(&holder).await?, ["first", "second", "third"]);
+    wait_for_listing(&holder, ["first", "second", "third"]).await?;
 
     proxies[2][0].refuse(false);
     eventually("it to queue twice", || queue_length(&servers[0]) == 3).await;
-    assert_eq!(waiter_labels(&holder).await?, ["first", "second", "third"]);
-    Ok(())
+    wait_for_listing(&holder, ["first", "second", "third"]).await
 }

@@ -1,8 +1,7 @@
 //! Merging the members' views of their locks.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashSet};
-use std::mem;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ptr;
 
 use super::voting::Members;
 use crate::protocol::{Backend, ClientId, LockInfo, Result, TicketInfo};
@@ -15,40 +14,48 @@ pub async fn inspect<'a, F>(
 where
     F: Future<Output = Result<Vec<LockInfo>>>,
 {
-    let responses = members.gather(members.candidates(), list).await;
+    let mut responses = members.gather(members.candidates(), list).await;
     if responses.replies.len() < members.majority() {
         return Err(members.no_quorum(responses.errors));
     }
+    responses
+        .replies
+        .sort_by_key(|it| members.all().iter().position(|member| ptr::eq(member, it.member)));
 
-    let mut views: Vec<_> = responses.replies.into_iter().flat_map(|it| it.reply).collect();
-    views.sort_by_key(|view| Reverse(view.waiters.len()));
-    let mut locks = BTreeMap::<String, LockInfo>::new();
-    for view in views {
-        let Some(lock) = locks.get_mut(&view.name) else {
-            locks.insert(view.name.clone(), view);
-            continue;
-        };
-        lock.holders.extend(view.holders);
-        lock.waiters.extend(view.waiters);
+    let mut locks = BTreeMap::<String, Vec<LockInfo>>::new();
+    for view in responses.replies.into_iter().flat_map(|response| response.reply) {
+        locks.entry(view.name.clone()).or_default().push(view);
     }
-    for lock in locks.values_mut() {
-        let mut votes = mem::take(&mut lock.holders);
-        lock.holders = holders_from_votes(&mut votes, members.majority());
-        merge_queues(lock, &votes);
-    }
-    locks.retain(|_, lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
-    Ok(locks.into_values().collect())
+    Ok(locks
+        .into_values()
+        .filter_map(|views| merge(views, members.majority()))
+        .collect())
 }
 
-/// Turns the members' queues, longest first, into one list that has each waiter once.
+/// Merges the views of one lock, which are in voting order. Returns `None` if it is not in use.
 ///
-/// No single queue is complete if the holder lacks the first member's vote. The oldest waiter then
-/// gets that vote and queues at the next member, while the others queue behind its vote.
-fn merge_queues(lock: &mut LockInfo, votes: &[TicketInfo]) {
+/// No single queue need be complete. If the holder lacks the first member's vote, the oldest waiter
+/// gets that vote and queues at the next member, while the others queue behind its vote. So waiters
+/// with a vote come first, and then each member's queue.
+fn merge(views: Vec<LockInfo>, majority: usize) -> Option<LockInfo> {
+    let mut earliest_vote = HashMap::new();
+    for (index, view) in views.iter().enumerate() {
+        for vote in &view.holders {
+            earliest_vote.entry(vote.ticket.clone()).or_insert(index);
+        }
+    }
+    let mut lock = views.into_iter().reduce(|mut lock, view| {
+        lock.holders.extend(view.holders);
+        lock.waiters.extend(view.waiters);
+        lock
+    })?;
+    lock.holders = holders_from_votes(&mut lock.holders, majority);
+
     let mut listed: HashSet<_> = lock.holders.iter().map(|it| it.ticket.clone()).collect();
     lock.waiters.retain(|waiter| listed.insert(waiter.ticket.clone()));
-    let has_vote: HashSet<_> = votes.iter().map(|vote| &vote.ticket).collect();
-    lock.waiters.sort_by_key(|waiter| Reverse(has_vote.contains(&waiter.ticket)));
+    lock.waiters
+        .sort_by_key(|waiter| earliest_vote.get(&waiter.ticket).unwrap_or(&usize::MAX));
+    (!lock.holders.is_empty() || !lock.waiters.is_empty()).then_some(lock)
 }
 
 /// A ticket with a minority of votes is still waiting. A kept hold is listed regardless, because it
@@ -60,4 +67,38 @@ fn holders_from_votes(votes: &mut [TicketInfo], majority: usize) -> Vec<TicketIn
         .filter(|votes| votes.len() >= majority || ClientId::new(&votes[0].client).is_kept())
         .map(|votes| votes[0].clone())
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is a ticket.
+    fn view(holders: &str, waiters: &str) -> LockInfo {
+        let ticket = |letter| TicketInfo::new(&format!("{letter}:1"), "", 1, 1);
+        LockInfo {
+            name: "lock".to_owned(),
+            permits: 1,
+            is_paused: false,
+            holders: holders.chars().map(ticket).collect(),
+            waiters: waiters.chars().map(ticket).collect(),
+        }
+    }
+
+    #[test]
+    fn holder_is_not_also_a_waiter() {
+        let views = vec![view("x", "ha"), view("h", "a"), view("h", "")];
+        assert_eq!(merge(views, 2), Some(view("h", "a")));
+    }
+
+    #[test]
+    fn split_vote_is_listed_in_voting_order() {
+        let views = vec![view("a", "bc"), view("c", "a")];
+        assert_eq!(merge(views, 2), Some(view("", "acb")));
+    }
+
+    #[test]
+    fn minority_vote_alone_is_not_listed() {
+        assert_eq!(merge(vec![view("a", "")], 2), None);
+    }
 }
