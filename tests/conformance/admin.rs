@@ -9,8 +9,9 @@ use crate::support::time::{with_timeout, within};
 use crate::{Result, SECOND};
 
 pub async fn inspect_lists_holders_and_waiters(backend: &Backend) -> Result {
-    let web = Client::connect(backend.url()).name("web-7").lease(10 * SECOND).await?;
-    let job = Client::connect(backend.url()).name("job-1").await?;
+    let named = |name| Client::connect(backend.url()).name(name);
+    let web = backend.connect(named("web-7").lease(10 * SECOND)).await?;
+    let job = backend.connect(named("job-1")).await?;
     let started = std::time::Instant::now();
     let (order, permit) = (web.lock("order:42").await?, job.semaphore("mail", 3).await?);
     let waiter = tokio::spawn(job.lock("order:42").lock());

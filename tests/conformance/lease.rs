@@ -17,7 +17,7 @@ pub async fn watchdog_renews_leases(backend: &Backend) -> Result {
         (5 * SECOND, 7 * SECOND)
     };
     let (one, other) = (
-        Client::connect(backend.url()).lease(lease).await?,
+        backend.connect(Client::connect(backend.url()).lease(lease)).await?,
         backend.client().await,
     );
     let guards = [

@@ -174,7 +174,7 @@ pub async fn keep_free_retains_an_idle_lock(backend: &Backend) -> Result {
         }
     };
     for read in [false, true] {
-        let keeper = connect().await?;
+        let keeper = backend.connect(connect()).await?;
         let holder_ticket =
             async || anyhow::Ok(other.inspect("a").await?[0].holders[0].ticket.clone());
         lock(&keeper, read).await?.unlock().await?;
@@ -200,7 +200,7 @@ pub async fn keep_free_retains_an_idle_lock(backend: &Backend) -> Result {
         assert_eq!(other.inspect("*").await?, []);
 
         // Without further use, a retained lock is eventually released.
-        let idle = connect().lease(3 * SECOND).await?;
+        let idle = backend.connect(connect().lease(3 * SECOND)).await?;
         drop(lock(&idle, read).await?);
         wait_until_no_locks(&other).await;
     }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clients::{wait_for_all_servers, wait_for_waiters, wait_until_no_locks};
 use crate::support::progress::count_reaches;
 use crate::support::proxy::{Direction, Fault, Proxy};
-use crate::support::redlock::aged_proxy;
+use crate::support::redlock::{aged_proxy, voting_order};
 use crate::support::server::Server;
 use crate::support::time::{TEST_TIMEOUT, eventually, time_without_stalls, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
@@ -39,11 +39,10 @@ async fn start_quorum<const N: usize>(
 ) -> Result<([Server; 3], [[Proxy; 3]; N], [Client; N])> {
     let servers: [Server; 3] = std::array::from_fn(|_| Server::start());
 
-    let address = |proxy: &Proxy| format!("127.0.0.1:{}", proxy.port());
     let proxies: [[Proxy; 3]; N] = std::array::from_fn(|_| {
         loop {
             let proxies = servers.each_ref().map(aged_proxy);
-            if proxies.is_sorted_by_key(address) {
+            if proxies.is_sorted_by_key(voting_order) {
                 break proxies;
             }
         }

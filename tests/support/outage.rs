@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::harness::Backend;
 use crate::support::proxy::Proxy;
+use crate::support::redlock::voting_order;
 use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result};
 
@@ -81,7 +82,17 @@ impl Outage {
 
 /// Returns the backend's URL, with a proxy in place of each server.
 fn behind_proxies(backend: &Backend) -> Result<(String, Vec<Proxy>)> {
-    let (mut proxies, url) = (Vec::new(), backend.url());
+    loop {
+        let (url, proxies) = replace_servers(&backend.url())?;
+        // All clients of a quorum must have the same order, and a proxy's port is arbitrary.
+        if !backend.is_redlock() || proxies.is_sorted_by_key(voting_order) {
+            return Ok((url, proxies));
+        }
+    }
+}
+
+fn replace_servers(url: &str) -> Result<(String, Vec<Proxy>)> {
+    let mut proxies = Vec::new();
     let mut parts = url.split("127.0.0.1:");
     let mut url = parts.next().unwrap().to_owned();
     for part in parts {

@@ -12,12 +12,15 @@ pub struct Quorum {
 impl Quorum {
     pub fn start() -> Self {
         let servers: [Server; 3] = std::array::from_fn(|_| Server::start());
+        let mut proxies = servers.each_ref().map(aged_proxy);
+        proxies.sort_by_key(voting_order);
         Self {
-            proxies: servers.each_ref().map(aged_proxy),
+            proxies,
             _servers: servers.into(),
         }
     }
 
+    /// Lists the servers in voting order.
     pub fn url(&self) -> String {
         let address = |proxy: &Proxy| format!("127.0.0.1:{}", proxy.port());
         format!(
@@ -25,6 +28,11 @@ impl Quorum {
             self.proxies.each_ref().map(address).join(",")
         )
     }
+}
+
+/// Clients sort the servers by their addresses as text.
+pub fn voting_order(proxy: &Proxy) -> String {
+    proxy.port().to_string()
 }
 
 /// Returns a proxy through which `server` can vote at once.
