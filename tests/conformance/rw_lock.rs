@@ -1,6 +1,5 @@
 //! The read/write lock: exclusion, writer progress and reader batching.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering::SeqCst};
 
@@ -8,10 +7,9 @@ use futures_util::future::try_join_all;
 use lockwright::Client;
 use tokio::time::sleep;
 
-use crate::clients::wait_until_no_locks;
-use crate::harness::{Backend, random_duration};
+use crate::clients::{wait_for_waiters, wait_until_no_locks};
+use crate::harness::{Backend, random_duration, spawn_polled};
 use crate::support::progress::Progress;
-use crate::support::progress::try_join_steadily;
 use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
@@ -85,39 +83,36 @@ pub async fn readers_do_not_starve_a_writer(backend: &Backend) -> Result {
     Ok(())
 }
 
-/// If each reader queued separately behind the writers, 40 reads would take 40 rounds.
+/// Readers can join a contended hold only for 10 ms, which a stall can use up. So this repeats until
+/// it sees a batch. Without batching, it would see a single reader every time.
 pub async fn readers_are_batched_between_writers(backend: &Backend) -> Result {
-    let [one, other] = backend.clients().await;
-    let (stop, writes) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
-    let writers = (0..2).map(|_| {
-        let (lock, stop, writes) = (other.rw_lock("a").write(), stop.clone(), writes.clone());
-        tokio::spawn(async move {
-            while stop.load(SeqCst) == 0 {
-                lock.lock().await?.unlock().await?;
-                writes.fetch_add(1, SeqCst);
-            }
-            anyhow::Ok(())
+    let [readers, first, second] = backend.clients().await;
+    let batch = async || reads_between_two_writes(&readers, [&first, &second]).await;
+    with_timeout("a batch of readers", async {
+        while batch().await? < 7 {}
+        Ok(())
+    })
+    .await
+}
+
+/// Queues 40 readers between two writers, and returns how many enter before the second.
+async fn reads_between_two_writes(readers: &Client, writers: [&Client; 2]) -> Result<u32> {
+    let first = writers[0].rw_lock("a").write().await?;
+    let reads = Arc::new(AtomicU32::new(0));
+    let read = |_| {
+        let reads = reads.clone();
+        readers.rw_lock("a").read().with(async move |_| {
+            reads.fetch_add(1, SeqCst);
+            sleep(10 * MILLI).await; // too long to pass the hold on from one reader to the next
         })
-    });
-    let writers: Vec<_> = writers.collect();
-    let read = one.rw_lock("a").read();
-    let rounds = try_join_steadily((0..40).map(|_| async {
-        let guard = read.lock().await?;
-        let round = writes.load(SeqCst); // constant while any reader holds the lock
-        guard.run(sleep(MILLI)).await?;
-        anyhow::Ok(round)
-    }))
-    .await?;
-    stop.store(1, SeqCst);
-    for writer in writers {
-        with_timeout("the writer", writer).await??;
-    }
-    let rounds: HashSet<_> = rounds.into_iter().collect();
-    // On Redisson, a reader becomes visible to other clients only on its second request.
-    let limit = if backend.is_redisson() { 20 } else { 7 };
-    assert!(
-        rounds.len() < limit,
-        "40 reads were spread over too many rounds: {rounds:?}"
-    );
-    Ok(())
+    };
+    let all_reads = spawn_polled(try_join_all((0..40).map(read)));
+    wait_for_waiters(writers[0], "a", 1).await;
+    let count = async move |_| reads.load(SeqCst);
+    let second = tokio::spawn(writers[1].rw_lock("a").write().with(count));
+    wait_for_waiters(writers[0], "a", 2).await;
+
+    first.unlock().await?;
+    all_reads.await??;
+    Ok(second.await??)
 }
