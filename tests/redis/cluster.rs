@@ -1,12 +1,12 @@
 //! Redis Cluster: configuration, slot migration and node failure.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, ConnectError, Lock};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::clients::wait_for_waiters;
 use crate::support::cluster::Cluster;
@@ -48,7 +48,7 @@ struct Stats {
     highest_token: AtomicI64,
     active: AtomicU64,
     /// Critical sections that lost the lock or overlapped with another.
-    violations: AtomicU64,
+    violations: Mutex<Vec<String>>,
 }
 
 impl Workload {
@@ -82,15 +82,25 @@ impl Workload {
 
 async fn contend(lock: Lock, stats: Arc<Stats>) -> Result {
     loop {
+        let started = Instant::now();
         let guard = lock.lock().await?;
-        if stats.highest_token.fetch_max(guard.token(), SeqCst) >= guard.token() {
+        let (token, waited) = (guard.token(), started.elapsed());
+        let highest = stats.highest_token.fetch_max(token, SeqCst);
+        if highest >= token {
             with_timeout("the loss notification", guard.lost()).await;
         }
         let is_exclusive = stats.active.fetch_add(1, SeqCst) == 0;
         sleep(MILLI).await;
         stats.active.fetch_sub(1, SeqCst);
-        let is_violation = guard.unlock().await.is_err() || !is_exclusive;
-        stats.violations.fetch_add(is_violation.into(), SeqCst);
+        let loss = guard.loss_reason();
+        let unlocked = guard.unlock().await;
+        if unlocked.is_err() || !is_exclusive {
+            stats.violations.lock().unwrap().push(format!(
+                "token {token} after {highest}, exclusive: {is_exclusive}, loss: {loss:?}, \
+                 unlock: {unlocked:?}, waited {waited:?} of {:?}",
+                started.elapsed()
+            ));
+        }
         stats.acquisitions.fetch_add(1, SeqCst);
     }
 }
@@ -241,7 +251,10 @@ async fn locks_survive_resharding_and_failover() -> Result {
         anyhow::Ok(())
     };
     with_timeout("connections to the empty node to close", drain).await?;
-    assert!(busy.iter().all(|lock| lock.stats.violations.load(SeqCst) == 0));
+    for Workload { name, stats, .. } in &busy {
+        let violations = stats.violations.lock().unwrap();
+        assert!(violations.is_empty(), "{}: {violations:#?}", name.text);
+    }
     assert_eq!(clients[0].inspect(&held.text).await?[0].waiters.len(), 3);
     guard.unlock().await?;
     for waiter in waiters {
