@@ -39,7 +39,7 @@ enum Bug {
     RevocationGoesUnnoticed,
     ReaderDoesNotHoldGeneration,
     WriterNeverStepsAside,
-    /// As in the released versions. That is safe, but slow.
+    /// As before 0.1.1. That is safe, but slow.
     WriterNeverRevokes,
 }
 
