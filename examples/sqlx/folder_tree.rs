@@ -1,0 +1,142 @@
+//! A recursion that writes, on sqlx. Renaming a folder rewrites the paths below it in one transaction,
+//! and every process caches those paths.
+//!
+//! It replaces the tables `example_folder` and `example_folder_fence`. The locks are in memory, unless
+//! you add `-- --url redis://127.0.0.1`. Run it in a clone of the repository:
+//!
+//! ```sh
+//! DATABASE_URL=postgres://postgres@127.0.0.1/postgres cargo run -p folder_tree
+//! ```
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use lockwright::{Client, Held, KeyedCache, Lock};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{PgPool, PgTransaction, query, query_scalar, raw_sql};
+use tokio::time::timeout;
+
+#[path = "../support/mod.rs"]
+mod support;
+
+/// Creates the tables, with five folders.
+pub const SCHEMA: &str = "
+    DROP TABLE IF EXISTS example_folder, example_folder_fence;
+    CREATE TABLE example_folder (
+        id BIGINT PRIMARY KEY,
+        parent BIGINT REFERENCES example_folder,
+        name TEXT NOT NULL,
+        path TEXT NOT NULL
+    );
+    INSERT INTO example_folder VALUES
+        (1, NULL, 'home', '/home'),
+        (2, 1, 'drafts', '/home/drafts'),
+        (3, 2, 'letters', '/home/drafts/letters'),
+        (4, 3, 'bank', '/home/drafts/letters/bank'),
+        (5, 2, 'talks', '/home/drafts/talks');
+    CREATE TABLE example_folder_fence (token BIGINT NOT NULL);
+    INSERT INTO example_folder_fence VALUES (0)";
+
+const FENCE: &str = "UPDATE example_folder_fence SET token = $1 WHERE token <= $1";
+pub const PATH: &str = "SELECT path FROM example_folder WHERE id = $1";
+pub const CHILDREN: &str = "SELECT id FROM example_folder WHERE parent = $1";
+const SUBTREE: &str = "
+    WITH RECURSIVE subtree AS (
+        SELECT id FROM example_folder WHERE id = $1
+        UNION SELECT child.id FROM example_folder child JOIN subtree ON child.parent = subtree.id
+    ) SELECT id FROM subtree";
+pub const SET_NAME: &str = "UPDATE example_folder SET name = $2 WHERE id = $1";
+pub const SET_PATH: &str = "
+    UPDATE example_folder folder
+    SET path = concat((SELECT path FROM example_folder WHERE id = folder.parent), '/', name)
+    WHERE id = $1";
+
+/// Longer than a write waits for the cache of a crashed process.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of one process.
+#[derive(Clone)]
+pub struct Tree {
+    /// Every change to the tree holds this lock.
+    pub lock: Lock,
+    pub paths: KeyedCache<i64, String>,
+    pub pool: PgPool,
+}
+
+impl Tree {
+    /// Creates the pool and the cache, which clones share.
+    pub async fn connect(client: &Client, database_url: &str) -> Result<Self> {
+        // A write that is blocked in the database would otherwise keep the tree locked.
+        let options: PgConnectOptions = database_url.parse()?;
+        let options = options.options([("statement_timeout", "30s")]);
+        Ok(Self {
+            lock: client.lock("example-tree").timeout(TIMEOUT),
+            paths: client.cache("example-paths", 10_000).keyed(),
+            pool: PgPool::connect_with(options).await?,
+        })
+    }
+
+    /// Queries the database only on a miss.
+    pub async fn path(&self, id: i64) -> Result<String> {
+        let pool = self.pool.clone();
+        let load = async move || {
+            let select = query_scalar(PATH).bind(id).fetch_one(&pool);
+            anyhow::Ok(timeout(TIMEOUT, select).await??)
+        };
+        Ok(self.paths.get_with(&id, load).await?.to_string())
+    }
+}
+
+impl Tree {
+    /// Takes every lock before the transaction begins. After an error, it may have committed.
+    pub async fn rename(&self, id: i64, name: String) -> Result<()> {
+        let tree = self.clone();
+        let work = async move |held: Held| {
+            // The keys are known only under the tree's lock.
+            let ids: Vec<i64> = query_scalar(SUBTREE).bind(id).fetch_all(&tree.pool).await?;
+            ensure!(!ids.is_empty(), "folder {id} does not exist");
+            let keys = tree.paths.write_all(ids).timeout(TIMEOUT);
+            let transaction = async move |_| {
+                let mut tx = tree.pool.begin().await?;
+                let fence = query(FENCE).bind(held.token()).execute(&mut *tx).await?;
+                ensure!(fence.rows_affected() == 1, "a later holder has written");
+                query(SET_NAME).bind(id).bind(name).execute(&mut *tx).await?;
+                tree.update_paths(&mut tx, id).await?;
+                Ok(tx.commit().await?)
+            };
+            keys.call_to_completion(transaction).await
+        };
+        self.lock.call_to_completion(work).await
+    }
+
+    /// Re-enters the tree's lock at each level, and borrows the transaction.
+    async fn update_paths(&self, tx: &mut PgTransaction<'_>, id: i64) -> Result<()> {
+        let level = async |_| {
+            query(SET_PATH).bind(id).execute(&mut **tx).await?;
+            for child in query_scalar(CHILDREN).bind(id).fetch_all(&mut **tx).await? {
+                Box::pin(self.update_paths(tx, child)).await?;
+            }
+            Ok(())
+        };
+        self.lock.call(level).await
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let database_url = std::env::var("DATABASE_URL").context("set DATABASE_URL")?;
+
+    // Each client stands in for a process.
+    let web_client = Client::connect(support::url()).await?;
+    let admin_client = Client::connect(support::url()).await?;
+    let web = Tree::connect(&web_client, &database_url).await?;
+    let admin = Tree::connect(&admin_client, &database_url).await?;
+    raw_sql(SCHEMA).execute(&admin.pool).await?;
+
+    println!("before the rename: {}", web.path(4).await?);
+    admin.rename(2, "archive".to_owned()).await?;
+    println!("after the rename: {}", web.path(4).await?);
+
+    tokio::join!(web_client.close(), admin_client.close());
+    Ok(())
+}
