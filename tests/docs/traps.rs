@@ -173,7 +173,7 @@ async fn resumed_lock_outlasts_the_caller_of_its_job() -> Result<()> {
         sleep(2 * SECOND).await;
         Ok(counter.fetch_add(1, SeqCst))
     };
-    let work = client.resume(&handle).await?.call(|_| lock.call_to_completion(job));
+    let work = client.resume(&handle).await?.call_to_completion(job);
     assert!(tokio::time::timeout(SECOND, work).await.is_err());
     let _next = lock.lock().await?;
     assert_eq!(finished.load(SeqCst), 1);

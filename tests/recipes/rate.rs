@@ -13,7 +13,7 @@ use crate::slow_fleet::SlowFleet;
 use crate::support::time::{eventually, with_timeout_after};
 use crate::{Job, hosts};
 
-async fn send_limited(client: &Client, request: impl Job) -> Result<()> {
+pub async fn send_limited(client: &Client, request: impl Job) -> Result<()> {
     let work = async move |held: Held| {
         held.keep_for(Duration::from_secs(1))?; // applies even if the request fails
         request.await

@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use lockwright::Client;
 
 mod caches;
+mod effects;
 mod jobs;
 mod rate;
 mod services;
@@ -36,21 +37,23 @@ fn manual_has_the_same_code() {
     let squeeze = |text: &str| text.split_whitespace().collect::<String>().replace(",)", ")");
     let manual = squeeze(concat!(
         include_str!("../../docs/recipes.md"),
-        include_str!("../../docs/job-runners.md")
+        include_str!("../../docs/job-runners.md"),
+        include_str!("../../docs/web-services.md")
     ));
     for (source, count) in [
         (include_str!("caches.rs"), 2),
+        (include_str!("effects/manual.rs"), 12),
         (include_str!("jobs.rs"), 8),
         (include_str!("rate.rs"), 1),
         (include_str!("services.rs"), 3),
-        (include_str!("stopping.rs"), 1),
+        (include_str!("stopping.rs"), 2),
         (include_str!("triggers.rs"), 1),
     ] {
         let (copies, _) = source.split_once("// End of the copies.").expect("the marker");
         let recipes: Vec<_> = copies.split("\n\n").filter(|item| item.contains("fn ")).collect();
         assert_eq!(recipes.len(), count);
         for recipe in recipes {
-            let recipe = recipe.replace(
+            let recipe = recipe.replace("pub ", "").replace(
                 "impl Job",
                 "impl Future<Output = Result<()>> + Send + 'static",
             );

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Job, hosts};
 
-fn spawn_in_order(
+pub fn spawn_in_order(
     client: &Client,
     latest: &mut HashMap<String, oneshot::Receiver<()>>,
     key: &str,
@@ -44,7 +44,7 @@ async fn warm_up(client: &Client, work: impl AsyncFn()) -> Result<(), LockError>
     Ok(())
 }
 
-async fn submit(client: &Client, job: impl Job) -> Result<()> {
+pub async fn submit(client: &Client, job: impl Job) -> Result<()> {
     let places = client.semaphore("jobs:places", 100);
     let workers = client.semaphore("workers", 4).fair();
     let outcome = places.try_call(|_| workers.call_to_completion(|_| job)).await?;

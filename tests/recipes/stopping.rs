@@ -1,33 +1,34 @@
-//! The runner of `docs/job-runners.md` that stops without cancelling its job.
+//! The runner and the schedule of `docs/job-runners.md`, which stop without cancelling their jobs.
 
 use std::future::ready;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
-use lockwright::{Lock, LockError};
+use lockwright::Lock;
 use tokio::time::{Instant, sleep};
 
 use crate::{Job, hosts};
 
 /// Returns `false` if the job was not started, so do not acknowledge it then.
-async fn run(queue: Lock, stop: impl Future, job: impl Job) -> Result<bool> {
-    let has_started = AtomicBool::new(false);
-    let mut call = pin!(queue.call_to_completion(|_| {
-        has_started.store(true, SeqCst);
-        job
-    }));
-    tokio::select! {
+pub async fn run(queue: Lock, stop: impl Future, job: impl Job) -> Result<bool> {
+    let guard = tokio::select! {
         biased; // starts no job once `stop` has completed
-        _ = stop => {}
-        result = &mut call => return result.map(|()| true),
-    }
-    if !has_started.load(SeqCst) {
-        return Ok(false); // dropping the call leaves the queue
-    }
-    call.await.map(|()| true)
+        _ = stop => return Ok(false),
+        guard = queue.lock() => guard?,
+    };
+    guard.call_to_completion(|_| job).await.map(|()| true)
+}
+
+pub async fn run_slot(
+    lock: Lock,
+    slot: SystemTime,
+    stop: impl Future,
+    job: impl Job,
+) -> Result<bool> {
+    let once = lock.call_once(slot, |_| job);
+    run(lock, stop, async { once.await.map(drop) }).await
 }
 
 // End of the copies.
@@ -68,15 +69,21 @@ async fn queued_job_leaves_at_once_and_running_job_finishes() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stopping_runner_awaits_a_job_whose_lock_is_lost() -> Result<()> {
-    let (client, finished) = (hosts().await?.remove(0), Arc::default());
-    let faults = client.faults()?;
-    let stop = async {
-        sleep(SECOND).await;
-        assert!(faults.lose_lock("jobs"));
+async fn idle_host_stops_at_once_while_another_finishes_the_slot() -> Result<()> {
+    let (hosts, finished) = (hosts().await?, Arc::default());
+    let (slot, started) = (SystemTime::now(), Instant::now());
+    let tick = async |host: usize| {
+        run_slot(
+            hosts[host].lock("invoices"),
+            slot,
+            sleep(SECOND),
+            job(&finished),
+        )
+        .await?;
+        anyhow::Ok(started.elapsed().as_secs())
     };
-    let error = run(client.fair_lock("jobs"), stop, job(&finished)).await.unwrap_err();
-    assert!(matches!(error.downcast()?, LockError::Interrupted { .. }));
+    assert_eq!(tokio::try_join!(tick(0), tick(1))?, (60, 1));
+    tick(2).await?;
     assert_eq!(finished.load(SeqCst), 1);
     Ok(())
 }

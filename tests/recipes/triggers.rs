@@ -16,7 +16,7 @@ use crate::slow_fleet::SlowFleet;
 use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{Job, hosts};
 
-fn trigger_rebuild(client: &Client, job: impl Job) -> JoinHandle<Result<()>> {
+pub fn trigger_rebuild(client: &Client, job: impl Job) -> JoinHandle<Result<()>> {
     let next = client.fair_lock("rebuild:next"); // `keep_free` could retain a plain lock
     let running = client.lock("rebuild");
     // A task of its own, because the merged triggers depend on this one.

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Router, routing::put};
-use lockwright::{Client, Held, Lock, LockError};
+use lockwright::{Client, Held, Lock};
 use std::{sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::Mutex};
 
@@ -18,15 +18,17 @@ async fn write<F>(lock: Lock, work: impl FnOnce(Held) -> F + Send + 'static) -> 
 where
     F: Future<Output = Result<StatusCode>> + Send + 'static,
 {
-    let lock = lock.timeout(Duration::from_secs(2)).fail_fast();
-    let work = async move |held| Ok::<_, LockError>(work(held).await);
-    let error = match lock.call_to_completion(work).await {
-        Ok(Ok(status)) => return status,
+    let guard = match lock.timeout(Duration::from_secs(2)).fail_fast().await {
+        Ok(guard) => guard,
         Err(error) if error.is_retryable() => return StatusCode::SERVICE_UNAVAILABLE,
-        Err(error) => error.into(),
-        Ok(Err(error)) => error,
+        Err(error) => return log_failure(error.into()),
     };
-    eprintln!("a write may have run: {error:#}");
+    let logged = async move |held| Ok(work(held).await.unwrap_or_else(log_failure));
+    guard.call_to_completion(logged).await.unwrap_or_else(log_failure)
+}
+
+fn log_failure(error: anyhow::Error) -> StatusCode {
+    tracing::error!("a write has failed: {error:#}");
     StatusCode::INTERNAL_SERVER_ERROR
 }
 

@@ -2,9 +2,11 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
+use lockwright::LockError;
 use tokio::time::{sleep, timeout};
 
 use super::*;
+use crate::support::logs;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -54,5 +56,26 @@ async fn failure_of_a_nested_lock_is_not_taken_for_not_started() -> Result<()> {
     });
     assert_eq!(status.await, 500);
     assert_eq!(charges.load(Relaxed), 1);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_is_logged_once_even_if_the_caller_has_hung_up() -> Result<()> {
+    let client = Client::connect("memory://").await?;
+    for patience in [SECOND, 3 * SECOND] {
+        let _collecting = logs::collect();
+        let payment = pay(&client, 1, 1, async |_| {
+            sleep(2 * SECOND).await;
+            anyhow::bail!("charged, but not recorded")
+        });
+        let _ = timeout(patience, payment).await;
+        sleep(2 * SECOND).await;
+        let lines = logs::thread_lines().concat();
+        assert_eq!(
+            lines.matches("charged, but not recorded").count(),
+            1,
+            "{lines}"
+        );
+    }
     Ok(())
 }

@@ -1,0 +1,275 @@
+//! Every form of a write or a job that the manual teaches.
+
+use std::collections::HashMap;
+use std::future::pending;
+use std::rc::Rc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Result, ensure};
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use http::StatusCode;
+use lockwright::{Client, Lock};
+
+use super::invoices::{BATCH, Invoices};
+use super::manual;
+use crate::{jobs, rate, services, stopping, triggers};
+
+/// A column of the manual's table.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Shape {
+    OneWrite,
+    ShortJob,
+    LongJob,
+}
+
+/// What a host passes to a form.
+#[derive(Clone)]
+pub struct Call {
+    pub client: Client,
+    pub invoices: Invoices,
+    pub max_hold: Option<Duration>,
+}
+
+impl Call {
+    fn limited(&self, lock: Lock) -> Lock {
+        match self.max_hold {
+            Some(limit) => lock.max_hold(limit),
+            None => lock,
+        }
+    }
+
+    fn lock(&self) -> Lock {
+        self.limited(self.client.lock("invoices"))
+    }
+
+    fn queue(&self) -> Lock {
+        self.limited(self.client.fair_lock("jobs"))
+    }
+
+    fn pool(&self) -> Lock {
+        self.limited(self.client.semaphore("workers", 1).fair())
+    }
+}
+
+pub struct Form {
+    pub name: &'static str,
+    pub shape: Shape,
+    pub is_scheduled: bool,
+    /// Whether the caller supplies the lock, and so can set `max_hold`.
+    pub takes_lock: bool,
+    /// Where the second host waits. Without one, the form gives up, and that host calls repeatedly.
+    pub queue: Option<&'static str>,
+    /// The size of that queue's semaphore, if it has more than one permit.
+    pub permits: Option<u32>,
+    /// Whether the second host holds another lock in an enclosing call while it waits.
+    pub waits_under_lock: bool,
+    pub run: Rc<dyn Fn(Call) -> LocalBoxFuture<'static, Result<()>>>,
+}
+
+impl Form {
+    fn new<F>(name: &'static str, shape: Shape, run: fn(Call) -> F) -> Self
+    where
+        F: Future<Output = Result<()>> + 'static,
+    {
+        Self {
+            name,
+            shape,
+            is_scheduled: shape == Shape::ShortJob,
+            takes_lock: false,
+            queue: None,
+            permits: None,
+            waits_under_lock: false,
+            run: Rc::new(move |call| run(call).boxed_local()),
+        }
+    }
+
+    fn waits_for(mut self, name: &'static str) -> Self {
+        self.queue = Some(name);
+        self
+    }
+
+    fn permits(mut self, permits: u32) -> Self {
+        self.permits = Some(permits);
+        self
+    }
+
+    fn waits_under_lock(mut self) -> Self {
+        self.waits_under_lock = true;
+        self
+    }
+
+    fn takes_lock(mut self) -> Self {
+        self.takes_lock = true;
+        self
+    }
+
+    fn scheduled(mut self) -> Self {
+        self.is_scheduled = true;
+        self
+    }
+
+    /// Returns the number of invoices to send.
+    pub fn size(&self) -> usize {
+        match self.shape {
+            Shape::OneWrite => 1,
+            Shape::ShortJob | Shape::LongJob => BATCH,
+        }
+    }
+}
+
+pub fn slot() -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(1_700_000_000)
+}
+
+pub fn taught() -> Vec<Form> {
+    [
+        writes_in_guides(),
+        writes_in_recipes(),
+        short_jobs(),
+        long_jobs(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+fn writes_in_guides() -> Vec<Form> {
+    use Shape::OneWrite;
+    vec![
+        Form::new("handler", OneWrite, |call| async move {
+            let lock = call.lock();
+            let work = async move |_| call.invoices.job().await.map(|()| StatusCode::OK);
+            ensure!(manual::write(lock, work).await == StatusCode::OK);
+            Ok(())
+        })
+        .takes_lock(),
+        Form::new("in order", OneWrite, |call| async move {
+            manual::run(&call.client, 7, call.invoices.job()).await
+        })
+        .waits_for("jobs"),
+        Form::new("skip if running", OneWrite, |call| async move {
+            manual::purge_sessions(&call.client, call.invoices.job()).await
+        }),
+        Form::new("runner in a queue", OneWrite, |call| async move {
+            stopping::run(call.queue(), pending::<()>(), call.invoices.job())
+                .await
+                .map(drop)
+        })
+        .waits_for("jobs")
+        .takes_lock(),
+        Form::new("runner in a pool", OneWrite, |call| async move {
+            stopping::run(call.pool(), pending::<()>(), call.invoices.job()).await.map(drop)
+        })
+        .waits_for("workers")
+        .takes_lock(),
+    ]
+}
+
+fn writes_in_recipes() -> Vec<Form> {
+    use Shape::OneWrite;
+    vec![
+        Form::new("several resources", OneWrite, |call| async move {
+            manual::export(&call.client, 7, call.invoices.job()).await
+        })
+        .waits_for("tenant:7")
+        .permits(2),
+        Form::new("tenants", OneWrite, |call| async move {
+            manual::run_for(&call.client, 7, call.invoices.job()).await
+        })
+        .waits_for("tenant:7"),
+        Form::new("in order per key", OneWrite, |call| async move {
+            let latest = &mut HashMap::new();
+            services::spawn_in_order(&call.client, latest, "7", call.invoices.job()).await?
+        })
+        .waits_for("chat:7"),
+        Form::new("urgent", OneWrite, |call| async move {
+            jobs::run_urgent(&call.client, call.invoices.job()).await
+        })
+        .waits_for("jobs"),
+        Form::new("bulk", OneWrite, |call| async move {
+            jobs::run_bulk(&call.client, call.invoices.job()).await
+        })
+        .waits_for("jobs:bulk"),
+        Form::new("bounded queue", OneWrite, |call| async move {
+            services::submit(&call.client, call.invoices.job()).await
+        })
+        .waits_for("workers")
+        .permits(4)
+        .waits_under_lock(),
+        Form::new("limited rate", OneWrite, |call| async move {
+            rate::send_limited(&call.client, call.invoices.job()).await
+        })
+        .waits_for("partner-api")
+        .permits(5),
+        Form::new("merged triggers", OneWrite, |call| async move {
+            triggers::trigger_rebuild(&call.client, call.invoices.job()).await?
+        })
+        .waits_for("rebuild"),
+        Form::new("write lock", OneWrite, |call| async move {
+            manual::count_down(&call.client.rw_lock("latch"), call.invoices.job()).await
+        })
+        .waits_for("latch"),
+    ]
+}
+
+fn short_jobs() -> Vec<Form> {
+    use Shape::ShortJob;
+    vec![
+        Form::new("hourly", ShortJob, |call| async move {
+            manual::hourly(&call.client, call.invoices.job()).await
+        })
+        .waits_for("invoices"),
+        Form::new("schedule that stops", ShortJob, |call| async move {
+            let stop = pending::<()>();
+            stopping::run_slot(call.lock(), slot(), stop, call.invoices.job())
+                .await
+                .map(drop)
+        })
+        .waits_for("invoices")
+        .takes_lock(),
+        Form::new("skip ticks", ShortJob, |call| async move {
+            jobs::sync(&call.client, slot(), call.invoices.job()).await
+        }),
+        Form::new("no retry", ShortJob, |call| async move {
+            jobs::report(&call.client, slot(), call.invoices.job()).await
+        })
+        .waits_for("report"),
+        Form::new("two schedules", ShortJob, |call| async move {
+            jobs::back_up(&call.client, "daily", slot(), call.invoices.job()).await
+        })
+        .waits_for("backup:daily"),
+    ]
+}
+
+fn long_jobs() -> Vec<Form> {
+    use Shape::LongJob;
+    vec![
+        Form::new("long job on a schedule", LongJob, |call| async move {
+            manual::on_schedule(call.lock(), slot(), &call.invoices).await
+        })
+        .waits_for("invoices")
+        .takes_lock()
+        .scheduled(),
+        Form::new("long job in a queue", LongJob, |call| async move {
+            manual::in_queue(call.queue(), &call.invoices).await
+        })
+        .waits_for("jobs")
+        .takes_lock(),
+        Form::new("long job in a pool", LongJob, |call| async move {
+            manual::in_pool(call.pool(), call.lock(), &call.invoices).await
+        })
+        .waits_for("invoices")
+        .takes_lock(),
+    ]
+}
+
+/// What 0.1.6 taught for a scheduled job of any length.
+pub fn whole_job_within_call_once(shape: Shape) -> Form {
+    let form = Form::new("whole job within call_once", shape, |call| async move {
+        let lock = call.lock();
+        let job = |_| lock.call_to_completion(|_| call.invoices.job());
+        lock.call_once(slot(), job).await.map(drop)
+    });
+    form.waits_for("invoices").takes_lock().scheduled()
+}

@@ -1,0 +1,158 @@
+//! A job that sends invoices, and the count of its effects.
+//!
+//! A write sends one invoice and then marks it. Nothing is idempotent or fenced, so only the lock
+//! prevents a repetition.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The number of invoices in a job of many writes.
+pub const BATCH: usize = 40;
+/// The number of those that the first host has marked when it meets its fault.
+pub const BEFORE_FAULT: usize = 10;
+
+const WRITE_TIME: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Host {
+    First,
+    Second,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Effects {
+    /// Invoices that the first host has sent and marked.
+    pub by_first_host: usize,
+    /// Those among them that it marked after the second host had started.
+    pub overlapping: usize,
+    /// Writes that ended between sending and marking.
+    pub cut_short: usize,
+    /// Sendings of an invoice beyond its first.
+    pub repeated: usize,
+    /// Invoices that no host has marked.
+    pub missing: usize,
+    /// Whether the job started on the second host, even if it found nothing to do.
+    pub has_second_run: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Invoice {
+    is_sent: bool,
+    is_marked: bool,
+}
+
+/// The first host pauses within one write, which is the worst moment for a fault.
+#[derive(Clone, Copy, PartialEq)]
+enum FirstHost {
+    Starting,
+    Paused,
+    Resumed,
+}
+
+/// The database that both hosts share.
+pub struct Ledger {
+    invoices: Mutex<Vec<Invoice>>,
+    effects: Mutex<Effects>,
+    first_host: watch::Sender<FirstHost>,
+    pause_at: usize,
+}
+
+impl Ledger {
+    pub fn new(size: usize) -> Arc<Self> {
+        Arc::new(Self {
+            invoices: Mutex::new(vec![Invoice::default(); size]),
+            effects: Mutex::new(Effects {
+                missing: size,
+                ..Effects::default()
+            }),
+            first_host: watch::Sender::new(FirstHost::Starting),
+            pause_at: BEFORE_FAULT.min(size - 1),
+        })
+    }
+
+    pub fn open(self: &Arc<Self>, host: Host) -> Invoices {
+        Invoices {
+            ledger: self.clone(),
+            host,
+        }
+    }
+
+    pub fn effects(&self) -> Effects {
+        *self.effects.lock().unwrap()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        *self.first_host.borrow() == FirstHost::Paused
+    }
+
+    pub fn resume(&self) {
+        self.first_host.send_replace(FirstHost::Resumed);
+    }
+
+    /// Each write that is in progress keeps a reference to the ledger.
+    pub fn is_idle(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) == 1
+    }
+}
+
+/// One host's connection to the ledger.
+#[derive(Clone)]
+pub struct Invoices {
+    ledger: Arc<Ledger>,
+    host: Host,
+}
+
+impl Invoices {
+    pub async fn unsent(&self) -> Result<Vec<usize>> {
+        self.ledger.effects.lock().unwrap().has_second_run |= self.host == Host::Second;
+        let invoices = self.ledger.invoices.lock().unwrap();
+        Ok((0..invoices.len()).filter(|&id| !invoices[id].is_marked).collect())
+    }
+
+    pub async fn send_and_mark(self, id: usize) -> Result<()> {
+        self.send(id);
+        if self.host == Host::First && id == self.ledger.pause_at {
+            self.ledger.first_host.send_replace(FirstHost::Paused);
+            self.ledger
+                .first_host
+                .subscribe()
+                .wait_for(|it| *it == FirstHost::Resumed)
+                .await?;
+        }
+        sleep(WRITE_TIME).await;
+        self.mark(id);
+        Ok(())
+    }
+
+    /// The whole job, which takes no lock itself.
+    pub async fn job(self) -> Result<()> {
+        for id in self.unsent().await? {
+            self.clone().send_and_mark(id).await?;
+        }
+        Ok(())
+    }
+
+    fn send(&self, id: usize) {
+        let invoice = &mut self.ledger.invoices.lock().unwrap()[id];
+        let mut effects = self.ledger.effects.lock().unwrap();
+        effects.repeated += usize::from(invoice.is_sent);
+        effects.cut_short += 1; // until it is marked
+        invoice.is_sent = true;
+    }
+
+    fn mark(&self, id: usize) {
+        let invoice = &mut self.ledger.invoices.lock().unwrap()[id];
+        let mut effects = self.ledger.effects.lock().unwrap();
+        effects.cut_short -= 1;
+        effects.missing -= usize::from(!invoice.is_marked);
+        invoice.is_marked = true;
+        if self.host == Host::First {
+            effects.by_first_host += 1;
+            effects.overlapping += usize::from(effects.has_second_run);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Tests the manual's advice by its effects: each taught form against each fault.
+//!
+//! The counts must be exactly those that `docs/job-runners.md` admits. To teach a new form, add it
+//! to [`forms`].
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::task::LocalSet;
+use tokio::time::timeout;
+
+use forms::{Form, Shape};
+use invoices::{BATCH, BEFORE_FAULT, Effects};
+use scenario::Fault;
+
+mod forms;
+mod invoices;
+mod limits;
+mod manual;
+mod scenario;
+
+/// A scenario that takes this long has hung.
+const SCENARIO_LIMIT: Duration = Duration::from_secs(180);
+const CONCURRENT_SCENARIOS: usize = 8;
+
+async fn measure(form: &Form, fault: Fault) -> Result<Effects> {
+    let effects = async { timeout(SCENARIO_LIMIT, scenario::run(form, fault)).await? };
+    let effects = LocalSet::new().run_until(effects).await;
+    effects.with_context(|| format!("{}, {fault:?}", form.name))
+}
+
+async fn check_taught_forms(fault: Fault) -> Result<()> {
+    let mut forms = forms::taught();
+    forms.retain(|form| form.takes_lock || fault != Fault::MaxHold);
+    let check = |form: Form| async move {
+        let effects = measure(&form, fault).await?;
+        assert_eq!(
+            effects,
+            limits::admitted(&form, fault),
+            "{}, {fault:?}",
+            form.name
+        );
+        Ok(())
+    };
+    stream::iter(forms)
+        .map(Ok)
+        .try_for_each_concurrent(CONCURRENT_SCENARIOS, check)
+        .await
+}
+
+/// The form must pass neither as a short job nor as a long one.
+async fn reject_whole_job_within_call_once(fault: Fault, repeated: usize) -> Result<()> {
+    for shape in [Shape::ShortJob, Shape::LongJob] {
+        let form = forms::whole_job_within_call_once(shape);
+        let effects = measure(&form, fault).await?;
+        assert_ne!(effects, limits::admitted(&form, fault), "{fault:?}");
+        let has_run_again = effects.by_first_host == BATCH && effects.has_second_run;
+        assert!(
+            has_run_again && effects.repeated == repeated,
+            "{fault:?}: {effects:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn faults_in_virtual_time() -> Result<()> {
+    use Fault::*;
+    for fault in [
+        DroppedCaller,
+        Stop,
+        StopDuringSlowWrite,
+        CutOff,
+        MaxHold,
+        Outage,
+    ] {
+        check_taught_forms(fault).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn restart_of_redis() -> Result<()> {
+    check_taught_forms(Fault::Restart).await?;
+    reject_whole_job_within_call_once(Fault::Restart, BATCH - BEFORE_FAULT).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn crash() -> Result<()> {
+    check_taught_forms(Fault::Crash).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn slow_link() -> Result<()> {
+    check_taught_forms(Fault::SlowLink).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn whole_job_within_call_once_is_rejected() -> Result<()> {
+    for fault in [Fault::DroppedCaller, Fault::Stop] {
+        reject_whole_job_within_call_once(fault, 0).await?;
+    }
+    for fault in [Fault::CutOff, Fault::MaxHold] {
+        reject_whole_job_within_call_once(fault, BATCH - BEFORE_FAULT).await?;
+    }
+    Ok(())
+}
