@@ -9,7 +9,7 @@
 //!
 //! Create one [`Client`] per process, name a [`Lock`], and run work under it. **Reads use
 //! [`call`](Lock::call). Writes use [`call_to_completion`](Lock::call_to_completion), and take all
-//! their locks first.**
+//! their locks first.** A job of many writes uses `call_to_completion` for each.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]

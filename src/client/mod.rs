@@ -202,8 +202,10 @@ impl Client {
 
     /// Checks that the backend executes lock requests, and returns the round-trip time.
     ///
-    /// This is meant for health checks: it sends one request, does not retry, and returns within two
+    /// This is meant for monitoring: it sends one request, does not retry, and returns within two
     /// seconds. On Redlock it needs a majority, and on Redis Cluster it reaches one shard.
+    ///
+    /// Keep it out of readiness and liveness checks: during an outage, it fails in every process at once.
     ///
     /// # Errors
     ///

@@ -20,7 +20,8 @@ impl Lock {
     /// **`work` is cancelled if the lock is lost or the caller is dropped**, as a request handler is
     /// when its client hangs up. That is unsafe for a write, even for a single transaction: the lock
     /// is released while the `COMMIT` is still on its way, and the next holder reads the old data.
-    /// Writes use [`call_to_completion`](Lock::call_to_completion).
+    /// Writes use [`call_to_completion`](Lock::call_to_completion). A job of many writes runs in
+    /// `call`, and uses `call_to_completion` for each, so that it ends between two of them.
     ///
     /// # Re-entry
     ///
@@ -115,8 +116,7 @@ impl Lock {
     /// Like [`call`](Lock::call), but does not wait: returns `Ok(None)` without running `work` if
     /// the lock is already held. A re-entry runs `work`, as it does with `call`.
     ///
-    /// For a write, use [`call_to_completion`](Lock::call_to_completion) with a
-    /// [`timeout`](Lock::timeout) of zero, which fails with [`LockError::TimedOut`] instead.
+    /// For a write, use [`try_lock`](Lock::try_lock) and [`Guard::call_to_completion`].
     ///
     /// This only keeps runs from overlapping. A host that comes after the release runs the job
     /// again, so use [`call_once`](Lock::call_once) for a schedule. The running job may also miss what
@@ -207,8 +207,7 @@ impl Guard {
     /// Like [`Lock::call`], for a lock that is already acquired. The wait and the work are then separate
     /// futures, so a task that is told to stop can leave the queue without cancelling running work.
     ///
-    /// A loss still cancels `work`. For a job that writes, `examples/shutdown.rs` does the same with
-    /// [`Lock::call_to_completion`].
+    /// A loss still cancels `work`. For one write, use [`Guard::call_to_completion`].
     ///
     /// # Errors
     ///

@@ -70,10 +70,10 @@ impl Guard {
     /// let guard = client.lock("export:7").await?;
     /// let message = serde_json::to_string(&guard.detach(Duration::from_secs(60)).await?)?;
     ///
-    /// // In a worker process. The job is a write, so it re-enters with `call_to_completion`.
+    /// // In a worker process.
     /// # async fn export() -> Result<(), lockwright::LockError> { Ok(()) }
     /// let guard = client.resume(&serde_json::from_str(&message)?).await?;
-    /// guard.call(|_| client.lock("export:7").call_to_completion(|_| export())).await?;
+    /// guard.call_to_completion(|_| export()).await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -37,12 +37,13 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 ///
 /// # Running work under a lock
 ///
-/// **Reads use `call`. Writes use `call_to_completion`, and take all their locks first.**
+/// **Reads use `call`. Writes use `call_to_completion`, and take all their locks first.** A job of
+/// many writes runs in `call` or [`call_once`](Lock::call_once), and uses `call_to_completion` for each.
 ///
 /// | Method | Use it for | If the lock is lost, or the caller is dropped |
 /// |---|---|---|
 /// | [`call`](Lock::call) | A read, or other work that can stop at any `await` | The work is cancelled |
-/// | [`call_to_completion`](Lock::call_to_completion) | A write, such as a transaction, a payment or a change of cached data | The work continues |
+/// | [`call_to_completion`](Lock::call_to_completion) | One write, such as a transaction, a payment or a change of cached data | The work continues |
 /// | [`try_call`](Lock::try_call) | A read that is skipped if the lock is held | The work is cancelled |
 /// | [`lock`](Lock::lock) | A [`Guard`] to store or move, where the critical section is not one closure | A loss cancels nothing. Dropping the guard releases the lock |
 ///
@@ -78,6 +79,7 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 /// | [`try_lock`](Lock::try_lock), [`try_lock_for`](Lock::try_lock_for) | Get a guard, or `None` if the lock stays held | Continues |
 /// | [`with`](Lock::with), [`try_with_for`](Lock::try_with_for) | Run work that cannot fail, or keep its output after a loss | Is cancelled |
 /// | [`Guard::call`], [`Guard::with`] | Run work under a guard that you already have | Is cancelled |
+/// | [`Guard::call_to_completion`] | Write under a guard that you already have | Continues |
 /// | [`Guard::with_blocking`] | Run CPU-bound work from async code | Continues |
 /// | [`Guard::run`] | Run a future that does not lock this name again | Is cancelled |
 ///
@@ -95,7 +97,7 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 #[must_use = "a lock is not acquired until it is awaited"]
 pub struct Lock {
     entries: PerName<Arc<LockEntry>>,
-    selection: Selection,
+    required: Names,
     pub(super) timeout: Duration,
     pub(super) fails_fast: bool,
     /// With `members`, only `max_hold` applies.
@@ -105,7 +107,7 @@ pub struct Lock {
 
 /// Which of several names must be acquired.
 #[derive(Clone, Copy)]
-enum Selection {
+enum Names {
     All,
     Any,
 }
@@ -115,7 +117,7 @@ impl Lock {
     pub(crate) fn new(kind: Kind, entries: impl Into<PerName<Arc<LockEntry>>>) -> Self {
         Self {
             entries: entries.into(),
-            selection: Selection::All,
+            required: Names::All,
             timeout: MAX_WAIT,
             fails_fast: false,
             options: LockOptions::new(kind),
@@ -126,7 +128,7 @@ impl Lock {
     /// Creates an exclusive lock on any one of `entries`.
     pub(crate) fn any(entries: Vec<Arc<LockEntry>>) -> Self {
         Self {
-            selection: Selection::Any,
+            required: Names::Any,
             ..Self::new(Kind::Exclusive, entries)
         }
     }
@@ -134,9 +136,9 @@ impl Lock {
     /// Acquires the lock, waiting for as long as it is held. Choose this over
     /// [`call`](Lock::call) if the critical section is not one closure.
     ///
-    /// **Do not write under a guard in a future that can be dropped**, such as a request handler.
+    /// **Do not write under a bare guard in a future that can be dropped**, such as a request handler.
     /// That releases the lock while a `COMMIT` may still be on its way. Use
-    /// [`call_to_completion`](Lock::call_to_completion) there.
+    /// [`Guard::call_to_completion`] there.
     ///
     /// A task that already holds the lock deadlocks, and logs a warning, unless the first acquire
     /// is an enclosing `call` or one of its [variants](Lock#running-work-under-a-lock), or both
@@ -158,7 +160,7 @@ impl Lock {
     }
 
     /// Attempts to acquire the lock without waiting. Returns `Ok(None)` if it is already held.
-    /// To run a closure, use [`try_call`](Lock::try_call).
+    /// For a read, use [`try_call`](Lock::try_call). For a write, use [`Guard::call_to_completion`].
     ///
     /// # Errors
     ///
@@ -172,6 +174,7 @@ impl Lock {
     }
 
     /// Acquires the lock, waiting at most `limit`. Returns `Ok(None)` on timeout.
+    /// A shorter [`timeout`](Lock::timeout) on the lock applies instead.
     ///
     /// # Errors
     ///
@@ -202,7 +205,7 @@ impl Lock {
 
     /// Returns whether the caller holds this lock, so that a callee can assert it. Sends no request.
     ///
-    /// The caller holds a lock within [`call`](Lock::call) or [`with`](Lock::with), and in the scope
+    /// The caller holds a lock within [`call`](Lock::call) and its variants, and in the scope
     /// of an [`Owner`] that holds it in this client. A write lock also counts as its read lock. A
     /// bare [`Guard`] belongs to no caller, and neither does a lock that has been lost.
     ///
@@ -221,9 +224,9 @@ impl Lock {
     #[doc(alias = "isHeldByCurrentThread")]
     pub fn is_held_by_caller(&self) -> bool {
         let mut held = self.acquires().map(|(entry, it)| it.is_held_by_caller(entry));
-        match self.selection {
-            Selection::All => !self.entries.is_empty() && held.all(|is_held| is_held),
-            Selection::Any => held.any(|is_held| is_held),
+        match self.required {
+            Names::All => !self.entries.is_empty() && held.all(|is_held| is_held),
+            Names::Any => held.any(|is_held| is_held),
         }
     }
 
@@ -251,14 +254,14 @@ impl Lock {
 
     /// Returns whether this lock takes any one of its names. A single name leaves no choice.
     pub(super) fn has_choice(&self) -> bool {
-        matches!(self.selection, Selection::Any) && self.entries.len() != 1
+        matches!(self.required, Names::Any) && self.entries.len() != 1
     }
 
     /// Returns this lock without the names that are not `usable`, or `None` if it needs one of them.
     pub(super) fn restricted_to(&self, usable: &[bool]) -> Option<Self> {
-        let needed = match self.selection {
-            Selection::All => usable.len(),
-            Selection::Any => 1,
+        let needed = match self.required {
+            Names::All => usable.len(),
+            Names::Any => 1,
         };
         let (mut lock, mut usable) = (self.clone(), usable.iter());
         lock.entries.retain(|_| usable.next() == Some(&true));
@@ -320,7 +323,7 @@ impl Lock {
         let Some(Acquired { mut parts, token }) = result? else {
             return Ok(None);
         };
-        if let Selection::Any = self.selection {
+        if let Names::Any = self.required {
             let name = parts[0].view().name();
             self.entries.retain(|entry| *entry.name == *name);
         }
@@ -379,12 +382,10 @@ impl Lock {
         let deadline = Instant::now() + limit;
         let wait = pin!(async {
             let acquire = Acquire::new(&self.options);
-            let part = match (self.selection, &*self.entries) {
-                (Selection::All, [entry]) => acquire.run(entry, deadline).await?,
-                (Selection::Any, entries) => {
-                    engine::acquire_any(acquire, entries, deadline).await?
-                }
-                (Selection::All, entries) => {
+            let part = match (self.required, &*self.entries) {
+                (Names::All, [entry]) => acquire.run(entry, deadline).await?,
+                (Names::Any, entries) => engine::acquire_any(acquire, entries, deadline).await?,
+                (Names::All, entries) => {
                     let options = self.options_by_name();
                     let all = engine::acquire_all(entries, options, deadline).boxed().await?;
                     return Ok(all.map(Acquired::from));
@@ -451,7 +452,7 @@ impl Lock {
             let suspects: Vec<_> =
                 self.acquires().filter_map(|(entry, acquire)| acquire.suspect(entry)).collect();
             let has_way_out =
-                matches!(self.selection, Selection::Any) && suspects.len() < self.entries.len();
+                matches!(self.required, Names::Any) && suspects.len() < self.entries.len();
             if suspects.is_empty() || has_way_out {
                 let _recorded = CallStack::record_wait(|| Awaited::Lock(self.display_name()));
                 return wait.await;

@@ -60,9 +60,8 @@ impl Lock {
     ///
     /// Any `Ok` completes the slot, so do not wrap the job's own `Result` in one.
     ///
-    /// Like `call`, this cancels `work` if the lock is lost. Run a job that writes in a nested
-    /// [`call_to_completion`](Lock::call_to_completion) on the same lock, as below. After a loss, this
-    /// then returns at once without recording the slot, and the job continues in the background.
+    /// Like `call`, this cancels `work` if the lock is lost. Another host then takes the slot over.
+    /// After a long outage, no host is still waiting, so call this again if it fails.
     ///
     /// Unlike `call`, it makes the futures of one [`Owner`] take turns. The work must therefore not
     /// wait for another task or process that calls this for the same name.
@@ -79,11 +78,13 @@ impl Lock {
     /// # Cancel safety
     ///
     /// Dropping the future drops `work` and releases the lock. The slot then counts as completed
-    /// only if the work had succeeded and the record was already being written. A job in a nested
-    /// `call_to_completion` finishes without a record, so **another host can run it again**. Spawn
-    /// this call if its caller can be dropped, as by a timeout or a `select!`.
+    /// only if the work had succeeded and the record was already being written. A job that writes
+    /// therefore needs one of the forms below.
     ///
     /// # Examples
+    ///
+    /// Run a short job within [`call_to_completion`](Lock::call_to_completion). The job and its record
+    /// then outlive the caller.
     ///
     /// ```
     /// # use std::time::{Duration, UNIX_EPOCH};
@@ -93,9 +94,31 @@ impl Lock {
     /// # async fn send_invoices() -> anyhow::Result<u32> { Ok(12) }
     /// let invoices = client.lock("invoices");
     /// let first_of_march = UNIX_EPOCH + Duration::from_secs(1_803_859_200);
-    /// let job = |_| invoices.call_to_completion(|_| send_invoices());
-    /// assert_eq!(invoices.call_once(first_of_march, job).await?, Some(12));
-    /// assert_eq!(invoices.call_once(first_of_march, job).await?, None);
+    /// let once = |_| invoices.call_once(first_of_march, |_| send_invoices());
+    /// assert_eq!(invoices.call_to_completion(once).await?, Some(12));
+    /// assert_eq!(invoices.call_to_completion(once).await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// A long job uses `call_to_completion` for each write instead, so that a loss or a dropped caller
+    /// ends it between two writes.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = lockwright::Client::connect("memory://").await?;
+    /// # let slot = std::time::SystemTime::now();
+    /// # async fn unsent() -> anyhow::Result<Vec<u64>> { Ok(vec![1, 2]) }
+    /// # async fn send_and_mark(_: u64) -> anyhow::Result<()> { Ok(()) }
+    /// let invoices = client.lock("invoices");
+    /// let job = async |_| {
+    ///     for id in unsent().await? {
+    ///         invoices.call_to_completion(|_| send_and_mark(id)).await?;
+    ///     }
+    ///     anyhow::Ok(())
+    /// };
+    /// invoices.call_once(slot, job).await?;
     /// # Ok(())
     /// # }
     /// ```

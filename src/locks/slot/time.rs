@@ -37,7 +37,7 @@ const MAX_LEAD: Duration = Duration::from_secs(60);
 /// # async fn send_invoices() -> anyhow::Result<()> { Ok(()) }
 /// let this_hour = lockwright::current_slot(Duration::from_secs(3600))?;
 /// let invoices = client.lock("invoices");
-/// invoices.call_once(this_hour, |_| invoices.call_to_completion(|_| send_invoices())).await?;
+/// invoices.call_to_completion(|_| invoices.call_once(this_hour, |_| send_invoices())).await?;
 /// # Ok(())
 /// # }
 /// ```
