@@ -1,7 +1,6 @@
 //! The keyed cache beside a read lock plus a Redis `GET`, and the cost of deep re-entry.
 //!
-//! `--cache fleet` measures the server's cost instead, and `--cache idle` does so for ten minutes.
-//! `--cache loads` counts loads and script calls.
+//! `--cache loads` counts loads and script calls instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -17,7 +16,6 @@ use crate::Result;
 use crate::support::server::Server;
 use crate::workload::median;
 
-mod fleet;
 mod hits;
 mod loads;
 
@@ -50,10 +48,8 @@ enum ReadPath {
 pub async fn run() -> Result {
     match std::env::args().nth(2).as_deref() {
         None => one_process().await,
-        Some("fleet") => fleet::fill_and_write(KEYS).await,
         Some("loads") => loads::run().await,
-        Some("idle") => fleet::idle(KEYS).await,
-        Some(other) => anyhow::bail!("unknown workload {other:?}: expected fleet, loads or idle"),
+        Some(other) => anyhow::bail!("unknown workload {other:?}: expected loads"),
     }
 }
 
