@@ -52,7 +52,8 @@ pub use strings::Strings;
 #[allow(unused_imports, reason = "only the SQL backends need it")]
 pub use ticket_id::KEPT_MARKER;
 pub use ticket_id::{
-    MAX_LABEL_BYTES, PAUSE_TICKET, TicketAlphabet, TicketId, TicketTags, kept_ticket, ticket_number,
+    MAX_LABEL_BYTES, PAUSE_TICKET, TicketAlphabet, TicketId, TicketTags, as_current_task,
+    kept_ticket, ticket_number,
 };
 pub use timing::{
     HANDOFF_LEASE, LOCAL_HANDOFF_WINDOW, MAX_LEASE, MIN_LEASE, RELAXED_RECHECK_INTERVAL,

@@ -169,7 +169,7 @@ impl TicketTags {
         id.push_str(itoa::Buffer::new().format(sequence));
         let suffix = match (self.label.as_deref(), alphabet) {
             (None, _) if self.is_for_cache => id.write_str(".c"),
-            (None, _) => task::try_id().map_or(Ok(()), |task| write!(id, ".{task}")),
+            (None, _) => current_task().map_or(Ok(()), |task| write!(id, ".{task}")),
             (Some(label), TicketAlphabet::Base64) => {
                 write!(id, "..{}", URL_SAFE_NO_PAD.encode(label))
             }
@@ -180,6 +180,20 @@ impl TicketTags {
         };
         suffix.expect("writing to a string succeeds");
     }
+}
+
+tokio::task_local! {
+    /// The task that has spawned the running work, and waits for it.
+    static CALLER: Option<task::Id>;
+}
+
+fn current_task() -> Option<task::Id> {
+    CALLER.try_with(|id| *id).unwrap_or_else(|_| task::try_id())
+}
+
+/// Makes the tickets of `work` name this task, even if it is spawned, so that `ls` sees its deadlocks.
+pub fn as_current_task<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    CALLER.scope(current_task(), work)
 }
 
 pub fn ticket_number(ticket: &str) -> Option<u64> {

@@ -1,7 +1,10 @@
 //! `lockwright ls`.
 
-use lockwright::LockError;
+use std::sync::Arc;
+
+use lockwright::{Client, LockError};
 use serde_json::Value;
+use tokio::sync::Barrier;
 
 use crate::Result;
 use crate::clients::wait_for_waiters;
@@ -55,6 +58,39 @@ async fn reports_a_deadlock_of_nested_runs() -> Result {
         .assert_stdout("STATUS")
         .assert_stdout(r#"holds "order:7" and waits for "stock:9""#)
         .assert_stdout(r#"holds "stock:9" and waits for "order:7""#);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn reports_a_deadlock_of_nested_writes() -> Result {
+    let fixture = Fixture::new().await?;
+    let connect = || Client::connect(fixture.server.url());
+    let (one, other, both_hold) = (
+        connect().await?,
+        connect().await?,
+        Arc::new(Barrier::new(2)),
+    );
+    let inner = |client: &Client, name| {
+        let (lock, both_hold) = (client.lock(name), both_hold.clone());
+        async move |_| {
+            both_hold.wait().await;
+            lock.call_to_completion(async |_| anyhow::Ok(())).await
+        }
+    };
+    let (first, second) = (inner(&one, "b"), inner(&other, "a"));
+    tokio::spawn(one.lock("a").call_to_completion(first));
+    tokio::spawn(async move { other.lock("b").await?.call_to_completion(second).await });
+    with_timeout("the deadlock", async {
+        while list(&fixture, "a").await?[0]["status"] != "deadlock" {}
+        anyhow::Ok(())
+    })
+    .await?;
+    fixture
+        .run("ls")
+        .await?
+        .assert_stdout(r#"holds "a" and waits for "b""#)
+        .assert_stdout(r#"holds "b" and waits for "a""#);
     Ok(())
 }
 
