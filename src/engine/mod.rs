@@ -60,7 +60,7 @@ pub use reentry::call_stack::{Call, CallKind, CallStack};
 pub use reentry::holder::TokenGroup;
 pub use reentry::load::{Awaited, Load};
 pub use reentry::part::{GuardPart, Release};
-pub use reentry::runner::{Probe, Runner};
+pub use reentry::runner::{PollCheck, Runner};
 pub use reentry::view::GuardView;
 pub use session::link::handshake::handshake_in_background;
 pub use session::renewal::{renew_entries, renew_one};

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::status::{self, MultiStatus, Status};
 use crate::engine::{
-    CachedRead, Call, CallStack, Claim, GuardPart, LockEntry, Probe, Release, Runner, Session,
+    CachedRead, Call, CallStack, Claim, GuardPart, LockEntry, PollCheck, Release, Runner, Session,
 };
 use crate::error::{LockError, LossReason, Lost};
 use crate::owner::Owner;
@@ -379,7 +379,7 @@ impl Guard {
         mut work: Pin<&mut F>,
     ) -> Option<F::Output> {
         // Created on demand: work that never suspends needs neither.
-        let (mut lost, mut probe) = (None, None);
+        let (mut lost, mut poll_check) = (None, None);
         poll_fn(|cx| {
             if !self.is_held() {
                 return Poll::Ready(None);
@@ -393,7 +393,7 @@ impl Guard {
                 return Poll::Ready(Some(output));
             }
             if call.is_some() {
-                probe.get_or_insert_with(|| self.attach_probe()).on_poll(cx.waker());
+                poll_check.get_or_insert_with(|| self.attach_poll_check()).on_poll(cx.waker());
             }
             lost.get_or_insert_with(|| self.lost_boxed()).as_mut().poll(cx).map(|()| None)
         })
@@ -404,12 +404,12 @@ impl Guard {
         Box::pin(status::lost(self.status().views()))
     }
 
-    fn attach_probe(&self) -> Arc<Probe> {
-        let probe = Probe::new();
+    fn attach_poll_check(&self) -> Arc<PollCheck> {
+        let poll_check = PollCheck::new();
         for part in &self.parts {
-            part.set_runner(Runner::Future(Arc::downgrade(&probe)));
+            part.set_runner(Runner::Future(Arc::downgrade(&poll_check)));
         }
-        probe
+        poll_check
     }
 
     /// Moves every name into a holder, which callees can re-enter.

@@ -10,20 +10,20 @@ use tokio::time::sleep;
 use crate::engine::session::ticket::User;
 use crate::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub enum Runner {
     /// A bare guard, which this task acquired. It may have moved since.
     Task(User),
     /// The future of a call that has suspended at least once.
-    Future(Weak<Probe>),
+    Future(Weak<PollCheck>),
     /// Blocking work, which needs no polling.
     Blocking,
 }
 
 /// Finds out whether the future of a call is still being polled.
-pub struct Probe {
+pub struct PollCheck {
     pub user: User,
     waker: AtomicWaker,
     polls: AtomicU64,
@@ -35,7 +35,7 @@ impl Runner {
     }
 }
 
-impl Probe {
+impl PollCheck {
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
             user: User::current(),
@@ -56,7 +56,7 @@ impl Probe {
         self.waker.wake();
         // Twice, because a late task may poll the caller first.
         for _ in 0..2 {
-            sleep(PROBE_INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
         }
         self.polls.load(SeqCst) == polls
     }
