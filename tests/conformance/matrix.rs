@@ -185,6 +185,13 @@ macro_rules! direct_cases {
             ],
             to_completion: [
                 cancelled_write_leaves_no_stale_value: Caching,
+                work_of_any_guard_outlives_its_caller,
+                work_of_a_leader_outlives_its_caller: FencedValues,
+                work_of_a_downgraded_guard_outlives_its_caller: RemoteReentry,
+                work_of_a_resumed_guard_outlives_its_caller: Transfer,
+                lost_guard_starts_no_work,
+                loss_is_reported_although_another_task_waits,
+                contended_writes_are_exclusive_and_their_tokens_rise,
             ],
             cache_pages: [
                 page_loads_only_its_missing_keys: Caching,

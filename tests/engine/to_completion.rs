@@ -1,14 +1,16 @@
 //! `call_to_completion`, which neither its caller nor a loss can cut short.
 
-use std::future::ready;
+use std::future::{pending, ready};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockwright::{Lock, LockError, Owner};
+use lockwright::{Client, Lock, LockError, Owner};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::caches::{Counter, get_or, setup};
+use crate::harness::Backend;
 use crate::{Result, SECOND};
 
 #[tokio::test(start_paused = true)]
@@ -55,5 +57,85 @@ async fn write_that_the_backend_cannot_confirm_is_no_success() -> Result {
     let commit = |_| ready(Ok(())).inspect(move |_| faults.start_outage());
     let written = cache.write("a").call_to_completion(commit).await;
     assert!(matches!(written, Err(LockError::Interrupted { .. })));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn keep_free_retains_no_write() -> Result {
+    let backend = Backend::memory();
+    let client = Client::connect(backend.url()).keep_free().await?;
+    for lock in [client.lock("a"), client.rw_lock("b").write()] {
+        lock.call_to_completion(async |_| anyhow::Ok(())).await?;
+        assert!(client.inspect("*").await?.is_empty(), "{lock:?}");
+    }
+    Ok(())
+}
+
+/// Runs `work` below writes on "b", "c" and "d". Each level gives up on the next after a second.
+async fn abandoned_at_each_level(
+    client: &Client,
+    work: impl Future<Output = Result> + Send + 'static,
+) -> Result {
+    let levels = ["d", "c", "b"].into_iter().fold(work.boxed(), |inner, name| {
+        let write = client.lock(name).call_to_completion(|_| inner);
+        async { timeout(SECOND, write).await? }.boxed()
+    });
+    levels.await
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_outlives_the_enclosing_writes_keeps_all_their_locks() -> Result {
+    let [client, other] = Backend::memory().clients().await;
+    let (all, commits) = (client.lock_all(["a", "b", "c", "d"]), Counter::default());
+    let counter = commits.clone();
+    let work = async move {
+        sleep(5 * SECOND).await;
+        all.call(|_| counter.load(Duration::ZERO)).await?;
+        Ok(())
+    };
+    assert!(client.lock("a").call(|_| abandoned_at_each_level(&client, work)).await.is_err());
+    sleep(2 * SECOND).await;
+    assert_eq!(other.inspect("*").await?.len(), 4);
+    sleep(3 * SECOND).await;
+    assert_eq!((commits.get(), other.inspect("*").await?.len()), (1, 0));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_releases_no_lock_that_encloses_an_unfinished_write() -> Result {
+    let [client, other] = Backend::memory().clients().await;
+    assert!(
+        client
+            .lock("a")
+            .call(|_| abandoned_at_each_level(&client, pending()))
+            .await
+            .is_err()
+    );
+    client.close().await;
+    assert_eq!(other.inspect("*").await?.len(), 4);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_write_acquires_a_lock_whose_enclosing_hold_has_ended() -> Result {
+    let client = Backend::memory().client().await;
+    let again = client.lock("a").call(async |_| anyhow::Ok(()));
+    let inner = client.lock("c").call_to_completion(|_| again);
+    let (report, result) = oneshot::channel();
+    let outer = client.lock("b").call_to_completion(async |_| {
+        sleep(2 * SECOND).await;
+        anyhow::Ok(report.send(inner.await).is_ok())
+    });
+    assert!(client.lock("a").max_hold(SECOND).call(|_| outer).await.is_err());
+    result.await?
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_starts_no_work_once_its_client_is_closing() -> Result {
+    let (client, starts) = (Backend::memory().client().await, Counter::default());
+    let guard = client.lock("a").await?;
+    let write = guard.call_to_completion(|_| ready(Ok(starts.0.fetch_add(1, SeqCst))));
+    let ((), written) = tokio::join!(biased; client.close(), write);
+    assert_eq!((written, starts.get()), (Err(LockError::Closed), 0));
     Ok(())
 }

@@ -58,6 +58,36 @@ pub async fn uncontended(meter: &Meter, calls: usize, kind: Kind) -> Cost {
     meter.measure_tasks().await
 }
 
+pub async fn lone_writes(meter: &Meter, writes: usize) -> Cost {
+    meter
+        .measure(write_in_turn(
+            &meter.fleet.client().lock(Kind::Exclusive, "a"),
+            writes,
+        ))
+        .await
+}
+
+/// One job re-enters its lock for each write.
+pub async fn nested_writes(meter: &Meter, writes: usize) -> Cost {
+    let lock = meter.fleet.client().lock(Kind::Exclusive, "a");
+    meter.measure(lock.call(|_| write_in_turn(&lock, writes))).await
+}
+
+async fn write_in_turn(lock: &Lock, writes: usize) -> Outcome {
+    for _ in 0..writes {
+        lock.call_to_completion(|_| work(MILLI)).await?;
+    }
+    Ok(())
+}
+
+/// The clients queue all their writes at once.
+pub async fn contended_writes(meter: &Meter, writes: usize, kind: Kind, clients: usize) -> Cost {
+    for client in meter.fleet.clients(clients).iter().cycle().take(writes) {
+        meter.spawn(client.lock(kind, "a").call_to_completion(|_| work(MILLI)));
+    }
+    meter.measure_tasks().await
+}
+
 /// Ten clients queue all their jobs at once.
 pub async fn backlog(meter: &Meter, jobs: usize, kind: Kind) -> Cost {
     for client in meter.fleet.clients(10).iter().cycle().take(jobs) {

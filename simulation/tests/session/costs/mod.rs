@@ -32,13 +32,13 @@ struct Workload {
 }
 
 macro_rules! workloads {
-    ($($name:literal, $round_trip:ident, $size:literal $unit:literal, $run:path $(, $argument:expr)?;)*) => {
+    ($($name:literal, $round_trip:ident, $size:literal $unit:literal, $run:path $(, $argument:expr)*;)*) => {
         &[$(Workload {
             name: $name,
             round_trip: $round_trip,
             size: $size,
             unit: $unit,
-            run: |meter, size| Box::pin($run(meter, size $(, $argument)?)),
+            run: |meter, size| Box::pin($run(meter, size $(, $argument)*)),
         }),*]
     };
 }
@@ -59,6 +59,12 @@ const WORKLOADS: &[Workload] = workloads! {
     "backlog-fair-far",      FAR,   20 "jobs",      locks::backlog, Kind::Fair;
     "backlog-fair-pauses",   NEAR,  20 "jobs",      locks::uneven_backlog, PAUSES;
     "backlog-semaphore",     NEAR,  20 "jobs",      locks::backlog, POOL;
+    "lone-writes",           NEAR,  10 "writes",    locks::lone_writes;
+    "local-writes",          NEAR,  20 "writes",    locks::contended_writes, Kind::Exclusive, 1;
+    "contended-writes",      NEAR,  20 "writes",    locks::contended_writes, Kind::Exclusive, 4;
+    "contended-writes-far",  FAR,   20 "writes",    locks::contended_writes, Kind::Exclusive, 4;
+    "fair-writes",           NEAR,  20 "writes",    locks::contended_writes, Kind::Fair, 4;
+    "nested-writes",         NEAR,  10 "writes",    locks::nested_writes;
     "long-queue",            NEAR, 100 "waiters",   locks::long_queue;
     "far-waiters",           NEAR, 300 "waiters",   locks::far_waiters;
     "owner-waiters",         NEAR,   4 "clients",   locks::owner_waiters;
