@@ -3,6 +3,7 @@
 //! The counts include the three allocations that format the name. The `redis` driver has higher
 //! limits, because its parser allocates for each reply.
 
+use futures_util::future::BoxFuture;
 use lockwright::{Cache, Client};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
@@ -22,6 +23,7 @@ const CYCLES: usize = 5120;
 enum Ending {
     Unlock,
     Drop,
+    Write,
 }
 
 async fn run_cycles(client: &Client, tasks: usize, ending: Ending) {
@@ -35,6 +37,9 @@ async fn run_cycles(client: &Client, tasks: usize, ending: Ending) {
                 match ending {
                     Ending::Unlock => guard.unlock().await.unwrap(),
                     Ending::Drop => drop(guard),
+                    Ending::Write => {
+                        guard.call_to_completion(async |_| anyhow::Ok(())).await.unwrap()
+                    }
                 }
             }
         });
@@ -83,6 +88,40 @@ fn many_tasks() {
 #[ignore = "needs Redis"]
 fn many_tasks_that_drop_their_guards() {
     assert_allocations(256, Ending::Drop, [15.5, 18.5]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn one_task_that_writes() {
+    assert_allocations(1, Ending::Write, [68.0, 68.0]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn many_tasks_that_write() {
+    assert_allocations(256, Ending::Write, [26.0, 30.0]);
+}
+
+/// Nests `depth` writes, which take turns among `names` locks.
+fn nest_writes(client: Client, names: u64, depth: u64) -> BoxFuture<'static, anyhow::Result<()>> {
+    let lock = client.lock((depth % names).to_string());
+    Box::pin(lock.call_to_completion(async move |_| match depth {
+        1 => Ok(()),
+        _ => nest_writes(client, names, depth - 1).await,
+    }))
+}
+
+#[test]
+fn nested_writes_take_linear_memory() {
+    const DEPTH: u64 = 1000;
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let client = runtime.block_on(Client::connect("memory://").into_future()).unwrap();
+    for names in [1, DEPTH] {
+        let nest = || runtime.block_on(nest_writes(client.clone(), names, DEPTH)).unwrap();
+        let bytes = allocation_counter::measure(nest).bytes_max / DEPTH;
+        println!("{names} names: {bytes} bytes per level");
+        assert!(bytes < 12_000, "{bytes} bytes per level");
+    }
 }
 
 /// The name, the call path's frame, the `Held` and the boxed work. `metrics` adds a label list.

@@ -30,8 +30,7 @@ pub(crate) type PerName<T> = SmallVec<[T; 1]>;
 /// held until its lease expires.
 ///
 /// A future that is dropped halfway through a write drops its guard too, and lets the next holder in
-/// before that write has ended. Write within [`Lock::call_to_completion`](crate::Lock::call_to_completion)
-/// instead.
+/// before that write has ended. Write within [`call_to_completion`](Guard::call_to_completion) instead.
 #[must_use = "the lock is released when the guard is dropped: bind it with `let _guard = ..`"]
 pub struct Guard {
     /// One per name, sorted by name. Never empty.
@@ -228,7 +227,7 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// * [`LockError::Lost`] if the lock was already lost.
+    /// * [`LockError::Lost`] if the lock was already lost, or the reply takes longer than `time`.
     /// * [`LockError::Refused`] on ZooKeeper, where no lock outlives its session, and on etcd for
     ///   a shared read lock while a writer is waiting. The lock is released.
     ///

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::guard::Guard;
 use super::held::{FinishOnDrop, Held};
 use super::lock::Lock;
-use crate::engine::{Call, CallStack, Release, Runner};
+use crate::engine::{Call, CallKind, CallStack, Release, Runner};
 use crate::error::{LockError, Lost, WithError};
 use crate::runtime::with_timers;
 
@@ -125,10 +125,15 @@ impl Guard {
 }
 
 impl Scope {
-    pub fn new(mut guard: Guard, callers: CallStack) -> Self {
+    pub fn new(guard: Guard, callers: CallStack) -> Self {
+        Self::new_as(guard, callers, CallKind::Work)
+    }
+
+    #[inline]
+    pub fn new_as(mut guard: Guard, callers: CallStack, kind: CallKind) -> Self {
         guard.make_reentrant();
         Self {
-            call: callers.call(guard.parts.iter().map(|part| part.view().clone())),
+            call: callers.call_as(guard.parts.iter().map(|part| part.view().clone()), kind),
             held: FinishOnDrop::new(&guard),
             guard,
         }
@@ -198,18 +203,19 @@ impl Scope {
     }
 
     /// Releases or keeps the lock. `output` is `None` if a loss prevented the work from finishing.
-    pub fn finish<T>(mut self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
+    fn finish<T>(mut self, output: Option<T>) -> impl Future<Output = Result<T, WithError<T>>> {
         let requested_keep = self.close();
         async move { self.release(requested_keep, output).await }
     }
 
     /// Ends re-entry and the `Held`. Returns the time for which the work has asked to keep the lock.
-    fn close(&self) -> Option<Duration> {
+    pub fn close(&self) -> Option<Duration> {
         self.call.finish();
         self.held.finish()
     }
 
-    async fn release<T>(
+    /// Follows [`close`](Self::close). The scope must then be dropped.
+    pub async fn release<T>(
         &mut self,
         requested_keep: Option<Duration>,
         output: Option<T>,

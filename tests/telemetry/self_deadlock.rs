@@ -56,6 +56,15 @@ async fn waiting_for_own_lock_warns() -> Result {
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn writes_that_one_task_joins_do_not_warn() -> Result {
+    let (_collecting, client) = (logs::collect(), Client::connect("memory://").await?);
+    let write = |_| client.lock("a").call_to_completion(|_| sleep(3 * SECOND).map(anyhow::Ok));
+    try_join_all((0..3).map(write)).await?;
+    assert_eq!(warning_count(), 0);
+    Ok(())
+}
+
 fn warning_count() -> usize {
     logs::thread_lines().iter().filter(|line| line.contains(WARNING)).count()
 }

@@ -2,13 +2,16 @@
 //!
 //! A re-entry searches it for the caller's guard. The public `CallPath` is this stack and the `Owner`.
 
+mod pinned;
+
 use std::iter;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use smallvec::SmallVec;
 
+pub use pinned::PinnedStack;
+
 use super::load::{Awaited, Load};
-use super::part::GuardPart;
 use super::view::GuardView;
 use crate::engine::session::shutdown::lifecycle::Origin;
 use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -39,18 +42,12 @@ pub enum CallKind {
     Load(Arc<Load>),
     /// Work that `close` waits for. Its callees can acquire locks in the meantime.
     Uncancellable,
+    /// The top of a [`PinnedStack`], which keeps the locks of all its callers.
+    Pinned(Weak<pinned::Segment>),
 }
 
 /// A stack whose innermost call returns when this is dropped.
 pub struct Call(CallStack);
-
-/// Guards that keep all locks of a stack held, and a stack through them.
-#[derive(Default)]
-pub struct PinnedStack {
-    // Dropped first, so that no callee mistakes the end of a guard for a loss.
-    calls: Vec<Call>,
-    guards: Vec<GuardPart>,
-}
 
 impl CallStack {
     pub fn current() -> Self {
@@ -101,21 +98,6 @@ impl CallStack {
             })
         };
         CURRENT.try_with(|stack| stack.iter().find_map(search)).ok()?
-    }
-
-    /// Keeps every lock on this stack held, for work that cannot be cancelled with its callers.
-    pub fn pin(&self) -> PinnedStack {
-        let mut pinned = PinnedStack::default();
-        let frames: Vec<_> = self.iter().collect();
-        for frame in frames.into_iter().rev() {
-            let start = pinned.guards.len();
-            let guards = frame.views.iter().filter_map(GuardPart::share);
-            pinned.guards.extend(guards);
-            let views = pinned.guards[start..].iter().map(GuardPart::view).cloned();
-            let call = pinned.stack().call_as(views, frame.kind.clone());
-            pinned.calls.push(call);
-        }
-        pinned
     }
 
     /// Returns whether a call on this stack is still running.
@@ -181,7 +163,7 @@ impl Frame {
     fn load(&self) -> Option<&Load> {
         match &self.kind {
             CallKind::Load(load) => Some(load),
-            CallKind::Work | CallKind::Uncancellable => None,
+            CallKind::Work | CallKind::Uncancellable | CallKind::Pinned(_) => None,
         }
     }
 }
@@ -218,15 +200,5 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         self.finish();
-    }
-}
-
-impl PinnedStack {
-    pub fn views(&self) -> impl Iterator<Item = &GuardView> {
-        self.guards.iter().map(GuardPart::view)
-    }
-
-    pub fn stack(&self) -> CallStack {
-        self.calls.last().map(Call::stack).unwrap_or_default()
     }
 }

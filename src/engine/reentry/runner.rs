@@ -18,7 +18,7 @@ pub enum Runner {
     Task(User),
     /// The future of a call that has suspended at least once.
     Future(Weak<PollCheck>),
-    /// Blocking work, which needs no polling.
+    /// Work on a thread or in a task of its own, which continues without its caller being polled.
     Blocking,
 }
 

@@ -103,6 +103,13 @@ impl GuardView {
         is_held && self.deadline.is_none_or(|deadline| self.now() < deadline)
     }
 
+    /// Returns whether the guard has left its holder or reached its deadline. A loss does neither.
+    pub fn has_ended(&self) -> bool {
+        let has_left =
+            |(holder, guard): (&Arc<Holder>, _)| !holder.inspect(|it| it.contains(guard));
+        self.holder().is_some_and(has_left) || self.until_deadline().is_zero()
+    }
+
     /// Returns whether only the end of its volume lease keeps the guard from being held.
     pub fn has_lapsed(&self) -> bool {
         let is_valid = |(holder, guard): (&Arc<Holder>, _)| holder.inspect(|it| it.contains(guard));

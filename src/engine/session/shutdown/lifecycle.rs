@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Notify, watch};
 
-use crate::engine::session::ticket::PinnedTicket;
 use crate::error::LockError;
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicU8, Ordering::SeqCst};
@@ -36,17 +35,21 @@ pub enum Origin {
 pub struct Lifecycle {
     /// A [`Stage`]. It changes only while `running` is locked, so no work registers unnoticed.
     stage: AtomicU8,
-    /// The tickets of each piece of uncancellable work.
-    running: Mutex<Vec<Weak<[PinnedTicket]>>>,
+    /// The locks of each piece of uncancellable work that has not finished.
+    running: Mutex<Vec<Weak<dyn LeaveToExpire>>>,
     /// Each piece of work has a receiver.
     drained: watch::Sender<()>,
     closed: Notify,
 }
 
-/// Work whose locks `close` must not release, because its commit may be on its way. `close` waits
-/// until this is dropped, and otherwise leaves the locks to expire.
+/// Locks that `close` must not release, because the commit of their work may be on its way.
+pub trait LeaveToExpire: Send + Sync {
+    fn leave_to_expire(&self);
+}
+
+/// Makes `close` wait until this and all its clones are dropped.
+#[derive(Clone)]
 pub struct UncancellableWork {
-    tickets: Arc<[PinnedTicket]>,
     _delays_close: watch::Receiver<()>,
 }
 
@@ -77,20 +80,23 @@ impl Lifecycle {
         is_admitted.then_some(()).ok_or(LockError::Closed)
     }
 
-    /// Registers work that holds `tickets`, unless it is too late to start it.
+    /// Registers work, unless it is too late to start it. If `locks` still exists when `close` stops
+    /// waiting, they are left to expire.
     pub fn begin_uncancellable(
         &self,
-        tickets: Arc<[PinnedTicket]>,
-        origin: Origin,
+        locks: Weak<dyn LeaveToExpire>,
+        origin: impl FnOnce() -> Origin,
     ) -> Result<UncancellableWork, LockError> {
         let mut running = self.running.lock_unpoisoned();
-        self.admit(|| origin)?;
+        self.admit(origin)?;
         if running.len() == running.capacity() {
-            running.retain(|tickets| tickets.strong_count() > 0);
+            running.retain(|locks| locks.strong_count() > 0);
+            // Without spare room, the next call would sweep the list again.
+            let unfinished = running.len();
+            running.reserve(unfinished);
         }
-        running.push(Arc::downgrade(&tickets));
+        running.push(locks);
         Ok(UncancellableWork {
-            tickets,
             _delays_close: self.drained.subscribe(),
         })
     }
@@ -98,10 +104,11 @@ impl Lifecycle {
     /// Returns `false` if the client has already reached `stage`.
     pub(super) fn advance_to(&self, stage: Stage) -> bool {
         let running = self.running.lock_unpoisoned();
+        // Dropped outside the mutex, because that can end guards.
+        let mut unfinished = Vec::new();
         if stage == Stage::Releasing {
-            for tickets in running.iter().filter_map(Weak::upgrade) {
-                tickets.iter().for_each(PinnedTicket::leave_to_expire);
-            }
+            unfinished.extend(running.iter().filter_map(Weak::upgrade));
+            unfinished.iter().for_each(|locks| locks.leave_to_expire());
         }
         let previous = self.stage.fetch_max(stage as u8, SeqCst);
         drop(running);
@@ -121,12 +128,5 @@ impl Lifecycle {
         if !self.has_reached(Stage::Closed) {
             closed.await;
         }
-    }
-}
-
-impl UncancellableWork {
-    /// Records that the commit is complete, so `close` may release the locks when it stops waiting.
-    pub fn finish(&mut self) {
-        self.tickets = Arc::new([]);
     }
 }

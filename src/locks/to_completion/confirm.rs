@@ -1,0 +1,77 @@
+//! Asks the backend whether finished work has had its lock throughout.
+//!
+//! The confirmation is a renewal. A release cannot replace it, because the reply to a retried release
+//! is the same whether the first attempt has succeeded or the server has restarted.
+
+use std::pin::pin;
+
+use tokio::time::sleep;
+
+use super::RETRY_INTERVAL;
+use crate::engine::{GuardView, PinnedStack, Session, confirm_hold};
+use crate::locks::guard::Guard;
+use crate::protocol::Kind;
+use crate::runtime::join_all;
+
+/// What a confirmation does while its server is unreachable.
+#[derive(Clone, Copy, PartialEq)]
+pub enum OnOutage {
+    Wait,
+    /// A write lock still waits, because its success promises that no cache has the old value.
+    GiveUp,
+}
+
+/// The confirmation has given up, so it is unknown whether the lock was lost.
+pub struct Unreachable;
+
+/// Returns whether this lock is confirmed after the work. Permits and read locks are not.
+pub fn is_exclusive(view: &GuardView) -> bool {
+    matches!(view.kind, Kind::Write | Kind::Exclusive | Kind::Fair)
+}
+
+/// Lets only the holds that will be confirmed pass to the client's next task. For the others, the
+/// reply to the release is the only check for a loss.
+pub fn restrict_handoff(guard: &Guard, callers: &PinnedStack) {
+    // `keep_free` would retain a hold that may pass, even if no task waits for it.
+    let would_be_retained = guard.entries[0].retains_holds();
+    let own = guard
+        .status()
+        .views()
+        .iter()
+        .filter(|it| would_be_retained || !is_exclusive(it));
+    for view in own.chain(callers.views()) {
+        view.pin_ticket();
+    }
+}
+
+/// Completes when each exclusive hold is confirmed or lost. [`Guard::is_held`] then tells which.
+pub async fn confirm_all(guard: &Guard, on_outage: OnOutage) -> Result<(), Unreachable> {
+    let one = |view| confirm_if_exclusive(guard.session(), view, on_outage);
+    match guard.status().views() {
+        [view] => one(view).await,
+        views => join_all(views.iter().map(one)).await.into_iter().collect(),
+    }
+}
+
+async fn confirm_if_exclusive(
+    session: &Session,
+    view: &GuardView,
+    on_outage: OnOutage,
+) -> Result<(), Unreachable> {
+    if !is_exclusive(view) {
+        return Ok(());
+    }
+    let confirmation = pin!(confirm(session, view));
+    if on_outage == OnOutage::GiveUp && view.kind != Kind::Write {
+        return session.link.while_reachable(view.name(), confirmation).await.ok_or(Unreachable);
+    }
+    confirmation.await;
+    Ok(())
+}
+
+/// Completes when the backend has confirmed the hold, or it is lost.
+pub async fn confirm(session: &Session, view: &GuardView) {
+    while view.is_held() && confirm_hold(session, &view.ticket()).await.is_err() {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
