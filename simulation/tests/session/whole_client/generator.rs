@@ -259,6 +259,19 @@ pub fn fail_fast(steps: &mut [Step]) {
     }
 }
 
+/// Makes half of the writes acquire a guard first, at any depth.
+pub fn write_through_guards(steps: &mut [Step]) {
+    for step in steps {
+        if let Action::Lock(lock) = &mut step.action
+            && lock.style == Style::ToCompletion
+            && one_in(2)
+        {
+            lock.style = Style::GuardToCompletion;
+        }
+        write_through_guards(&mut step.body);
+    }
+}
+
 /// Makes most lookups refresh old values. Short programs have few hits, so some get another task.
 pub fn refresh(program: &mut Program) {
     for task in &mut program.tasks {

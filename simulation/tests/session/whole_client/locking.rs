@@ -11,11 +11,11 @@ use super::caller::{Caller, EnclosingLock, OnDrop};
 use super::errors::Call;
 use super::observer::Property;
 use super::program::{Fault, JOB, LockStep, Step, Style, Target};
-use crate::SECOND;
 use crate::error::LockError;
 use crate::locks::{Guard, Held, Lock};
 use crate::owner::Owner;
 use crate::protocol::Kind;
+use crate::{MILLI, SECOND};
 
 /// The `max_hold` of a task that gets stuck, and the `timeout` of a lock that is out of order.
 pub const IMPOSED_LIMIT: Duration = Duration::from_secs(3);
@@ -48,6 +48,12 @@ impl Caller {
             Style::TryCall => lock.try_call(work).await.map(drop),
             Style::ToCompletion => lock.call_to_completion(work).await,
             _ => match lock.lock().await {
+                Ok(guard) if attempt.step.style == Style::GuardToCompletion => {
+                    attempt.end_wait();
+                    // A fault can then come between the two steps.
+                    sleep(MILLI).await;
+                    guard.call_to_completion(work).await
+                }
                 Ok(guard) => attempt.run_guard(guard, body.clone()).await,
                 Err(error) => Err(error),
             },
@@ -152,7 +158,7 @@ impl Attempt {
         let world = self.caller.world.clone();
         let mut names: Vec<_> = self.step.targets.iter().map(|target| target.name).collect();
         // Such work keeps the locks of its callers, even if they are cancelled.
-        if self.step.style == Style::ToCompletion {
+        if self.step.style.is_uncancellable() {
             names.extend(self.caller.locks.iter().map(|lock| lock.name));
         }
         for name in &names {
@@ -268,15 +274,16 @@ impl Attempt {
         caller.check(Property::NoWorkAfterClose, is_admitted, detail);
 
         let mut callee = caller.clone();
-        callee.is_uncancellable |= *style == Style::ToCompletion;
+        callee.is_uncancellable |= style.is_uncancellable();
+        if style.is_uncancellable() {
+            caller.world.observer().on_write(targets[0], token);
+        }
         let (is_held, mut indices) = (Arc::new(is_held), Vec::new());
         for &target in targets {
             callee.locks.push(EnclosingLock {
                 name: target.name,
-                is_on_call_path: matches!(
-                    style,
-                    Style::Call | Style::TryCall | Style::ToCompletion
-                ),
+                is_on_call_path: style.is_uncancellable()
+                    || matches!(style, Style::Call | Style::TryCall),
                 owner: Owner::current(),
                 has_max_hold: self.step.max_hold.is_some(),
             });
@@ -315,7 +322,7 @@ impl Section {
             return;
         }
         // The library now acquires the locks again in the background, at a time that is not observed.
-        if step.style == Style::ToCompletion && !(self.is_held)() {
+        if step.style.is_uncancellable() && !(self.is_held)() {
             for target in &step.targets {
                 world.observer().row(target.name).locks.started += 1;
             }
@@ -336,7 +343,7 @@ impl Section {
     fn is_left_to_expire(&self) -> bool {
         let (world, step) = (&self.callee.world, &self.attempt.step);
         let close_called_at = world.state(self.callee.client).close_called_at;
-        step.style == Style::ToCompletion
+        step.style.is_uncancellable()
             && step.max_hold.is_none()
             && self.attempt.caller.locks.is_empty()
             && close_called_at.is_some_and(|at| at.elapsed() < world.lease / 2)

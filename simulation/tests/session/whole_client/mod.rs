@@ -69,6 +69,12 @@ fn generate(seed: u64) -> Program {
     if one_in(2) {
         program.backoff_threshold = NonZeroU32::MIN;
     }
+    if one_in(2) {
+        program
+            .tasks
+            .iter_mut()
+            .for_each(|task| generator::write_through_guards(&mut task.steps));
+    }
     program
 }
 

@@ -129,11 +129,19 @@ pub enum Style {
     Call,
     TryCall,
     ToCompletion,
+    /// `Guard::call_to_completion`, some time after the acquire.
+    GuardToCompletion,
     Guard,
     /// The guard moves to another task, and outlives its caller.
     Escape,
     /// The guard is detached, and the next client resumes it to run the body.
     Detach,
+}
+
+impl Style {
+    pub fn is_uncancellable(self) -> bool {
+        matches!(self, Self::ToCompletion | Self::GuardToCompletion)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
