@@ -17,7 +17,7 @@ use baselines::Baseline;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::Client;
 use support::service::Service;
-use workload::{Locks, Round, Workload};
+use workload::{Form, Locks, Round, Workload};
 
 mod baselines;
 #[path = "../tests/support/mod.rs"]
@@ -77,6 +77,7 @@ impl Row {
     async fn measure(self, clients: &[impl Locks]) -> Result<f64> {
         let round = Round {
             workload: self.workload,
+            form: Form::Guard,
             tasks: self.clients * self.tasks,
             name: &match self.workload {
                 Workload::Fresh => fastrand::u32(..).to_string(),

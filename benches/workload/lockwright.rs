@@ -3,41 +3,60 @@
 /// Implements `Locks` for the client of a build of lockwright, given its crate name.
 macro_rules! implement_locks {
     ($lockwright:ident) => {
-        impl $crate::workload::Locks for ::$lockwright::Client {
-            type Held = ::$lockwright::Guard;
+        const _: () = {
+            use ::$lockwright::{Client, Guard, Lock};
+            use anyhow::Result;
+            use $crate::workload::{Form, Locks, Mode, under_guard};
 
-            async fn lock(
-                &self,
-                name: &str,
-                mode: $crate::workload::Mode,
-            ) -> anyhow::Result<Self::Held> {
-                use $crate::workload::Mode;
-                let lock = match mode {
-                    Mode::Plain => Self::lock(self, name),
-                    Mode::Fair => self.fair_lock(name),
-                    Mode::Read => self.rw_lock(name).read(),
-                    Mode::Write => self.rw_lock(name).write(),
-                    Mode::Permit { limit } => self.semaphore(name, limit),
-                };
-                Ok(lock.await?)
+            fn describe(client: &Client, name: &str, mode: Mode) -> Lock {
+                match mode {
+                    Mode::Plain => client.lock(name),
+                    Mode::Fair => client.fair_lock(name),
+                    Mode::Read => client.rw_lock(name).read(),
+                    Mode::Write => client.rw_lock(name).write(),
+                    Mode::Permit { limit } => client.semaphore(name, limit),
+                }
             }
 
-            async fn unlock(&self, held: Self::Held) -> anyhow::Result<()> {
-                Ok(held.unlock().await?)
-            }
+            impl Locks for Client {
+                type Held = Guard;
 
-            fn drop_guard(&self, held: Self::Held) {
-                drop(held);
-            }
+                async fn lock(&self, name: &str, mode: Mode) -> Result<Guard> {
+                    Ok(describe(self, name, mode).await?)
+                }
 
-            async fn with(
-                &self,
-                name: &str,
-                work: impl Future<Output = anyhow::Result<()>> + Send,
-            ) -> anyhow::Result<()> {
-                Self::lock(self, name).with(|_| work).await?
+                async fn unlock(&self, held: Guard) -> Result<()> {
+                    Ok(held.unlock().await?)
+                }
+
+                fn drop_guard(&self, held: Guard) {
+                    drop(held);
+                }
+
+                async fn section<T: Send + 'static>(
+                    &self,
+                    name: &str,
+                    mode: Mode,
+                    form: Form,
+                    work: impl Future<Output = Result<T>> + Send + 'static,
+                ) -> Result<T> {
+                    let lock = || describe(self, name, mode);
+                    match form {
+                        Form::Guard => under_guard(self, name, mode, work).await,
+                        Form::Call => lock().call(|_| work).await,
+                        Form::Write => lock().call_to_completion(|_| work).await,
+                    }
+                }
+
+                async fn with(
+                    &self,
+                    name: &str,
+                    work: impl Future<Output = Result<()>> + Send,
+                ) -> Result<()> {
+                    self.lock(name).with(|_| work).await?
+                }
             }
-        }
+        };
     };
 }
 

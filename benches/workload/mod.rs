@@ -53,6 +53,18 @@ pub enum Mode {
     Permit { limit: u32 },
 }
 
+/// How a critical section is written.
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Form {
+    /// An explicit acquire and release, unless the workload says otherwise.
+    Guard,
+    /// `Lock::call`.
+    Call,
+    /// `Lock::call_to_completion`.
+    Write,
+}
+
 /// One client of a lock implementation.
 pub trait Locks: Clone + Send + Sync + 'static {
     type Held: Send + 'static;
@@ -67,24 +79,43 @@ pub trait Locks: Clone + Send + Sync + 'static {
         tokio::spawn(async move { client.unlock(held).await });
     }
 
+    /// Runs `work` under the lock. Only lockwright has more than one form.
+    fn section<T: Send + 'static>(
+        &self,
+        name: &str,
+        mode: Mode,
+        _: Form,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> impl Future<Output = Result<T>> + Send {
+        under_guard(self, name, mode, work)
+    }
+
     /// Runs `work` under the lock, which `work` can re-enter if the implementation is reentrant.
     fn with(
         &self,
         name: &str,
         work: impl Future<Output = Result<()>> + Send,
     ) -> impl Future<Output = Result<()>> + Send {
-        async move {
-            let held = self.lock(name, Mode::Plain).await?;
-            work.await?;
-            self.unlock(held).await
-        }
+        under_guard(self, name, Mode::Plain, work)
     }
+}
+
+pub async fn under_guard<T>(
+    client: &impl Locks,
+    name: &str,
+    mode: Mode,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let held = client.lock(name, mode).await?;
+    let output = work.await?;
+    client.unlock(held).await.map(|()| output)
 }
 
 /// One round of a workload.
 #[derive(Clone, Copy)]
 pub struct Round<'a> {
     pub workload: Workload,
+    pub form: Form,
     /// The total over all clients.
     pub tasks: usize,
     /// The prefix of the lock names.
@@ -113,7 +144,7 @@ impl Round<'_> {
         }
         let end = Instant::now() + self.length;
         let spawn = |id: usize| {
-            let task = Task::new(self.workload, self.name, id, end);
+            let task = Task::new(self, id, end);
             tokio::spawn(task.run(clients[id % clients.len()].clone()))
         };
         let tasks = try_join_all((0..self.tasks).map(spawn)).await?;

@@ -6,10 +6,11 @@ use anyhow::Result;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout_at;
 
-use super::{Locks, Mode, Workload};
+use super::{Form, Locks, Mode, Round, Workload};
 
 pub struct Task {
     workload: Workload,
+    form: Form,
     name: String,
     id: usize,
     end: Instant,
@@ -19,10 +20,11 @@ pub struct Task {
 }
 
 impl Task {
-    pub fn new(workload: Workload, name: &str, id: usize, end: Instant) -> Self {
+    pub fn new(round: Round, id: usize, end: Instant) -> Self {
         Self {
-            workload,
-            name: name.to_owned(),
+            workload: round.workload,
+            form: round.form,
+            name: round.name.to_owned(),
             id,
             end,
             cycles: 0,
@@ -52,7 +54,9 @@ impl Task {
                 return Ok(());
             }
             self.waiting_since = Some(now);
-            if matches!(self.workload, Workload::With | Workload::Reenter) {
+            if self.form == Form::Guard
+                && matches!(self.workload, Workload::With | Workload::Reenter)
+            {
                 let work = async {
                     self.record_wait();
                     Ok(())
@@ -80,17 +84,24 @@ impl Task {
             Workload::Permits => Mode::Permit { limit: 16 },
             _ => Mode::Plain,
         };
-        let held = client.lock(name, mode).await?;
-        self.record_wait();
-        if self.workload == Workload::Work {
-            // tokio's timer would round this up to 2 ms, unlike those of Go and Java.
-            spawn_blocking(|| std::thread::sleep(Duration::from_millis(1))).await?;
-        }
         if self.workload == Workload::Dropped {
+            let held = client.lock(name, mode).await?;
+            self.record_wait();
             client.drop_guard(held);
             return Ok(());
         }
-        client.unlock(held).await
+        let has_work = self.workload == Workload::Work;
+        let work = async move {
+            let started = Instant::now();
+            if has_work {
+                // tokio's timer would round this up to 2 ms, unlike those of Go and Java.
+                spawn_blocking(|| std::thread::sleep(Duration::from_millis(1))).await?;
+            }
+            Ok(started)
+        };
+        let started = client.section(name, mode, self.form, work).await?;
+        self.waits.extend(self.waiting_since.take().map(|since| started - since));
+        Ok(())
     }
 
     fn record_wait(&mut self) {

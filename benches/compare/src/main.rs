@@ -14,7 +14,7 @@ use crate::runner::Runner;
 use crate::support::cluster::Cluster;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::table::{LIBRARIES, Library, Program, ROWS, Row, Target};
+use crate::table::{Comparison, Library, Program, ROWS, Row, Target};
 use crate::workload::median;
 
 mod cache;
@@ -39,19 +39,21 @@ fn main() -> Result {
     match &*argument(1) {
         "--runner" => measure::serve(),
         "--cache" => cache::run(),
-        rows => compare(rows, &argument(2)),
+        "--writes" => compare(Comparison::Writes, &argument(2), &argument(3)),
+        rows => compare(Comparison::Guards, rows, &argument(2)),
     }
 }
 
-fn compare(row_filter: &str, library_filter: &str) -> Result {
+fn compare(comparison: Comparison, row_filter: &str, library_filter: &str) -> Result {
     let matches = |title: &str, filter: &str| filter.split('|').any(|part| title.contains(part));
-    let rows: Vec<_> = ROWS.iter().filter(|row| matches(row.title, row_filter)).collect();
+    let rows: Vec<_> =
+        comparison.rows().iter().filter(|row| matches(row.title, row_filter)).collect();
     let is_selected = |library: &&Library| match library_filter {
-        "" => !library.is_released(),
+        "" => comparison == Comparison::Writes || !library.is_released(),
         filter => matches(library.title, filter),
     };
-    let libraries: Vec<_> = LIBRARIES.iter().filter(is_selected).collect();
-    let mut results = Results::default();
+    let libraries: Vec<_> = comparison.libraries().filter(is_selected).collect();
+    let mut results = Results::new(comparison);
     for number in 1..=RUNS {
         eprintln!("run {number} of {RUNS}");
         run(&rows, &libraries, &mut results)?;

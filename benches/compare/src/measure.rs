@@ -9,7 +9,7 @@ use redis::cluster::ClusterClient;
 use crate::Result;
 use crate::locks::{Distkit, Rslock, SetNx};
 use crate::runner::CLUSTER_PREFIX;
-use crate::workload::{Measurement, Round};
+use crate::workload::{Form, Measurement, Round};
 
 #[tokio::main]
 pub async fn serve() -> Result {
@@ -19,7 +19,12 @@ pub async fn serve() -> Result {
         else {
             bail!("invalid request {line:?}")
         };
+        let (library, form) = match library.split_once('/') {
+            Some((library, form)) => (library, serde_json::from_value(form.into())?),
+            None => (library, Form::Guard),
+        };
         let round = Round {
+            form,
             workload: serde_json::from_value(name.split('-').next().into())?,
             tasks: tasks.parse()?,
             name,

@@ -1,4 +1,4 @@
-//! Formats the results: all of them for the terminal, and the two tables that are published.
+//! Formats the results: all of them for the terminal, and the tables that are published.
 
 use std::collections::BTreeMap;
 use std::{fmt, fs};
@@ -6,7 +6,7 @@ use std::{fmt, fs};
 use anyhow::Context;
 
 use crate::Result;
-use crate::table::{LIBRARIES, Library, ROWS, Row};
+use crate::table::{ALTERNATIVES, BUILDS, Comparison, FORMS, Library, Row};
 use crate::workload::Measurement;
 pub use crate::workload::median;
 
@@ -34,13 +34,22 @@ impl fmt::Display for Speedup {
     }
 }
 
-/// One sample per round, in the order of the runs, by the titles of the row and the library.
-#[derive(Default)]
-pub struct Results(BTreeMap<&'static str, BTreeMap<&'static str, Vec<Sample>>>);
+pub struct Results {
+    comparison: Comparison,
+    /// One per round, in the order of the runs, by the titles of the row and the library.
+    samples: BTreeMap<&'static str, BTreeMap<&'static str, Vec<Sample>>>,
+}
 
 impl Results {
+    pub fn new(comparison: Comparison) -> Self {
+        Self {
+            comparison,
+            samples: BTreeMap::new(),
+        }
+    }
+
     pub fn add(&mut self, row: &Row, library: &Library, sample: Sample) {
-        self.0
+        self.samples
             .entry(row.title)
             .or_default()
             .entry(library.title)
@@ -50,43 +59,77 @@ impl Results {
 
     /// Rewrites both pages, so that the ratios and the rates are from the same runs.
     pub fn publish(&self) -> Result {
-        let published = LIBRARIES.iter().filter(|library| !library.is_released());
+        let published = self.comparison.libraries().filter(|library| !library.is_released());
         let rates = self.throughput(&published.collect::<Vec<_>>());
-        replace_after_marker(RATES_PAGE, &rates)?;
-        replace_after_marker(RATIOS_PAGE, &self.headlines())
+        replace_table(RATES_PAGE, &rates)?;
+        let ratios = match self.comparison {
+            Comparison::Guards => self.headlines(),
+            Comparison::Writes => self.write_headlines(),
+        };
+        replace_table(RATIOS_PAGE, &ratios)
     }
 
     fn headlines(&self) -> String {
-        let [ours, _, _, _, set_nx, ..] = &LIBRARIES;
+        let ([ours, ..], [set_nx, ..]) = (&BUILDS, &ALTERNATIVES);
         let columns = ["vs `SET NX`", "vs the fastest other library"];
-        table("Headline ratios", &columns, |row| {
+        table(self.comparison, "Guards", &columns, |row| {
             if !row.is_headline {
                 return Vec::new();
             }
             vec![
                 self.speedup(row, ours, set_nx).map(|it| it.to_string()),
-                self.speedup_over_best(row).map(|it| format!("{}: {it}", it.over)),
+                self.speedup_over_best(row, ours).map(|it| format!("{}: {it}", it.over)),
             ]
         })
     }
 
+    fn write_headlines(&self) -> String {
+        let ([call, write, _], [set_nx, ..]) = (&FORMS, &ALTERNATIVES);
+        let columns = [
+            "`call` vs `SET NX`",
+            "A write vs `SET NX`",
+            "`call` vs the fastest other library",
+            "A write vs the fastest other library",
+        ];
+        table(self.comparison, "Calls and writes", &columns, |row| {
+            let baseline = |form| Some(self.speedup(row, form, set_nx)?.to_string());
+            let best =
+                |form| self.speedup_over_best(row, form).map(|it| format!("{}: {it}", it.over));
+            vec![baseline(call), baseline(write), best(call), best(write)]
+        })
+    }
+
+    fn write_ratios(&self) -> String {
+        let ([call, write, released], [set_nx, ..]) = (&FORMS, &ALTERNATIVES);
+        let columns = ["vs `call`", "vs released", "released vs `SET NX`"];
+        let ratios = table(self.comparison, "Ratios of a write", &columns, |row| {
+            let ratio = |ours, theirs| Some(self.speedup(row, ours, theirs)?.to_string());
+            vec![
+                ratio(write, call),
+                ratio(write, released),
+                ratio(released, set_nx),
+            ]
+        });
+        [self.write_headlines(), ratios].join("\n")
+    }
+
     fn throughput(&self, libraries: &[&Library]) -> String {
-        self.by_library(
-            "Cycles per second, or handoff latency",
-            libraries,
-            |row, samples| {
-                let result = median(samples.iter().map(|sample| sample.measured.result));
-                Some(if row.is_latency() {
-                    format!("{:.2} ms", result / 1e3)
-                } else {
-                    three_digits(result)
-                })
-            },
-        )
+        let heading = match self.comparison {
+            Comparison::Guards => "Cycles per second, or handoff latency",
+            Comparison::Writes => "Calls and writes per second",
+        };
+        self.by_library(heading, libraries, |row, samples| {
+            let result = median(samples.iter().map(|sample| sample.measured.result));
+            Some(if row.is_latency() {
+                format!("{:.2} ms", result / 1e3)
+            } else {
+                three_digits(result)
+            })
+        })
     }
 
     pub fn tables(&self) -> String {
-        let all = &LIBRARIES.each_ref();
+        let all = &Vec::from_iter(self.comparison.libraries());
         let waits = self.by_library(
             "Wait in ms (p50 / p99), and fairness",
             all,
@@ -112,11 +155,15 @@ impl Results {
                 )
             })
         });
-        [self.ratios(), self.throughput(all), waits, server].join("\n")
+        let ratios = match self.comparison {
+            Comparison::Guards => self.ratios(),
+            Comparison::Writes => self.write_ratios(),
+        };
+        [ratios, self.throughput(all), waits, server].join("\n")
     }
 
     fn ratios(&self) -> String {
-        let [fred, redis, released_fred, released_redis, set_nx, ..] = &LIBRARIES;
+        let ([fred, redis, released_fred, released_redis], [set_nx, ..]) = (&BUILDS, &ALTERNATIVES);
         let columns = [
             "vs best library",
             "vs `SET NX`",
@@ -124,9 +171,9 @@ impl Results {
             "vs released (fred)",
             "vs released (redis)",
         ];
-        table("Ratios", &columns, |row| {
+        table(self.comparison, "Ratios", &columns, |row| {
             let ratios = [
-                self.speedup_over_best(row),
+                self.speedup_over_best(row, fred),
                 self.speedup(row, fred, set_nx),
                 self.speedup(row, redis, set_nx),
                 self.speedup(row, fred, released_fred),
@@ -136,8 +183,8 @@ impl Results {
         })
     }
 
-    fn speedup_over_best(&self, row: &Row) -> Option<Speedup> {
-        let [ours, _, _, _, _, others @ ..] = &LIBRARIES;
+    fn speedup_over_best(&self, row: &Row, ours: &Library) -> Option<Speedup> {
+        let [_set_nx, others @ ..] = &ALTERNATIVES;
         let ratios = others.iter().filter_map(|it| self.speedup(row, ours, it));
         ratios.min_by(|left, right| left.median.total_cmp(&right.median))
     }
@@ -165,29 +212,42 @@ impl Results {
         cell: impl Fn(&Row, &[Sample]) -> Option<String>,
     ) -> String {
         let columns: Vec<_> = libraries.iter().map(|library| library.title).collect();
-        table(heading, &columns, |row| {
+        table(self.comparison, heading, &columns, |row| {
             libraries.iter().map(|library| cell(row, self.samples(row, library)?)).collect()
         })
     }
 
     fn samples(&self, row: &Row, library: &Library) -> Option<&[Sample]> {
-        Some(self.0.get(row.title)?.get(library.title)?)
+        Some(self.samples.get(row.title)?.get(library.title)?)
     }
 }
 
-fn replace_after_marker(path: &str, table: &str) -> Result {
-    let page = fs::read_to_string(path)?;
-    let (prose, _) = page.split_once(MARKER).with_context(|| format!("{path} has no marker"))?;
-    Ok(fs::write(path, format!("{prose}{MARKER}\n{table}"))?)
+/// Replaces the generated section that has the same heading as `table`.
+fn replace_table(path: &str, table: &str) -> Result {
+    let mut page = fs::read_to_string(path)?;
+    let heading = table.lines().next().context("the table is empty")?;
+    let marker = page.find(MARKER).with_context(|| format!("{path} has no marker"))?;
+    let offset = page[marker..]
+        .find(heading)
+        .with_context(|| format!("{path} lacks {heading:?}"))?;
+    let start = marker + offset;
+    let end = page[start..].find("\n#").map_or(page.len(), |length| start + length);
+    page.replace_range(start..end, table);
+    Ok(fs::write(path, page)?)
 }
 
-fn table(heading: &str, columns: &[&str], cells: impl Fn(&Row) -> Vec<Option<String>>) -> String {
+fn table(
+    comparison: Comparison,
+    heading: &str,
+    columns: &[&str],
+    cells: impl Fn(&Row) -> Vec<Option<String>>,
+) -> String {
     let mut text = format!(
         "### {heading}\n\n| | {} |\n|---|{}\n",
         columns.join(" | "),
         "---:|".repeat(columns.len())
     );
-    for row in &ROWS {
+    for row in comparison.rows() {
         let cells = cells(row);
         if cells.iter().any(Option::is_some) {
             let cells: Vec<_> = cells.iter().map(|cell| cell.as_deref().unwrap_or("–")).collect();

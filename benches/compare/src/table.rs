@@ -2,6 +2,13 @@
 
 use crate::workload::Workload;
 
+/// A set of runs that has its own published tables.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Comparison {
+    Guards,
+    Writes,
+}
+
 pub struct Row {
     pub title: &'static str,
     pub workload: Workload,
@@ -46,6 +53,16 @@ pub const ROWS: [Row; 19] = [
     Row::new("handoff latency, 1 ms RTT", Workload::Handoff, 2, 0).on(Target::DistantServer),
 ];
 
+/// The rows of `--writes`.
+pub const WRITE_ROWS: [Row; 6] = [
+    Row::new("one lock, 4 x 32, 1 ms of work", Workload::Work, 4, 128),
+    Row::new("the same, 1 ms RTT", Workload::Work, 4, 128).on(Target::DistantServer),
+    Row::new("uncontended, 1 task", Workload::Fresh, 1, 1),
+    Row::new("uncontended, 256 tasks", Workload::Fresh, 1, 256),
+    Row::new("fair lock, 16 x 1", Workload::Fair, 16, 16),
+    Row::new("re-entry", Workload::Reenter, 1, 1),
+];
+
 /// The process that runs a library.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Program {
@@ -56,24 +73,51 @@ pub enum Program {
 }
 
 pub struct Library {
-    /// The first word identifies the library to its runner.
+    /// The first word identifies the library to its runner, and its `Form` after a slash.
     pub title: &'static str,
     pub program: Program,
 }
 
-pub const LIBRARIES: [Library; 11] = [
+pub const BUILDS: [Library; 4] = [
     Library::new("lockwright", Program::RustWithFred),
     Library::new("lockwright (redis)", Program::RustWithRedis),
     Library::new("released (fred)", Program::RustWithFred),
     Library::new("released (redis)", Program::RustWithRedis),
-    Library::new("SET NX", Program::RustWithRedis),
-    Library::new("rslock", Program::RustWithRedis),
-    Library::new("distkit", Program::RustWithRedis),
+];
+
+/// What `--writes` runs in place of [`BUILDS`].
+pub const FORMS: [Library; 3] = [
+    Library::new("lockwright/call", Program::RustWithFred),
+    Library::new("lockwright/write", Program::RustWithFred),
+    Library::new("released/write", Program::RustWithFred),
+];
+
+pub const ALTERNATIVES: [Library; 7] = [
+    Library::new("SET NX", Program::RustWithFred),
+    Library::new("rslock", Program::RustWithFred),
+    Library::new("distkit", Program::RustWithFred),
     Library::new("redislock", Program::Go),
     Library::new("redsync", Program::Go),
     Library::new("rueidislock", Program::Go),
     Library::new("Redisson", Program::Java),
 ];
+
+impl Comparison {
+    pub fn rows(self) -> &'static [Row] {
+        match self {
+            Self::Guards => &ROWS,
+            Self::Writes => &WRITE_ROWS,
+        }
+    }
+
+    pub fn libraries(self) -> impl Iterator<Item = &'static Library> {
+        let ours: &[Library] = match self {
+            Self::Guards => &BUILDS,
+            Self::Writes => &FORMS,
+        };
+        ours.iter().chain(&ALTERNATIVES)
+    }
+}
 
 impl Row {
     const fn new(title: &'static str, workload: Workload, clients: usize, tasks: usize) -> Self {
@@ -118,11 +162,11 @@ impl Library {
     }
 
     pub fn is_released(&self) -> bool {
-        self.id() == "released"
+        self.title.starts_with("released")
     }
 
     pub fn is_alternative(&self) -> bool {
-        self.id() != "lockwright" && !self.is_released()
+        !self.title.starts_with("lockwright") && !self.is_released()
     }
 
     /// Returns what the library runs in a row, if anything.

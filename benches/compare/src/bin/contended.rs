@@ -21,7 +21,7 @@ implement_locks!(released);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let [_, socket, build, workload, cycles] = &std::env::args().collect::<Vec<_>>()[..] else {
-        bail!("usage: contended SOCKET current|released with|fair|mixed CYCLES")
+        bail!("usage: contended SOCKET current|released with|fair|mixed|reenter CYCLES")
     };
     let (url, cycles) = (&format!("redis+unix://{socket}"), cycles.parse()?);
     let workload = serde_json::from_value(workload.as_str().into())?;
@@ -52,10 +52,11 @@ async fn run<L: Locks>(
     cycles: usize,
 ) -> Result<()> {
     let (clients, tasks) = match workload {
+        Workload::Reenter => return reenter(connect().await?, cycles).await,
         Workload::With => (4, 128),
         Workload::Fair => (16, 16),
         Workload::Mixed => (4, 64),
-        _ => bail!("this workload is not counted (use with, fair or mixed)"),
+        _ => bail!("this workload is not counted (use with, fair, mixed or reenter)"),
     };
     let clients = try_join_all((0..clients).map(|_| connect())).await?;
     // One count for all tasks keeps the lock contended to the end.
@@ -71,6 +72,16 @@ async fn run<L: Locks>(
         });
     }
     running.join_all().await.into_iter().collect()
+}
+
+async fn reenter(client: impl Locks, cycles: usize) -> Result<()> {
+    let repeat = async {
+        for _ in 0..cycles {
+            client.with("outer", ready(Ok(()))).await?;
+        }
+        Ok(())
+    };
+    client.with("outer", repeat).await
 }
 
 async fn cycle(client: &impl Locks, workload: Workload) -> Result<()> {

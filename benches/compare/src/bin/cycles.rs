@@ -1,26 +1,53 @@
-//! `cycles SOCKET CLIENT TASKS CYCLES` runs uncontended cycles, each on a new name.
+//! `cycles SOCKET BUILD FORM CLIENT TASKS CYCLES` runs uncontended cycles, each on a new name, on the
+//! `current` or the `released` build.
 //!
 //! `scripts/count-instructions` runs it under callgrind.
 
-use anyhow::bail;
-use lockwright::Client;
+use std::future::ready;
+
+use anyhow::{Result, bail};
 use tokio::task::JoinSet;
 
+use crate::workload::{Form, Locks, Mode, implement_locks};
+
+#[path = "../../../workload/mod.rs"]
+mod workload;
+
+implement_locks!(released);
+
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> anyhow::Result<()> {
-    let [_, socket, name, tasks, cycles] = &std::env::args().collect::<Vec<_>>()[..] else {
-        bail!("usage: cycles SOCKET CLIENT TASKS CYCLES")
+async fn main() -> Result<()> {
+    let [_, socket, build, form, name, tasks, cycles] = &std::env::args().collect::<Vec<_>>()[..]
+    else {
+        bail!("usage: cycles SOCKET current|released guard|call|write CLIENT TASKS CYCLES")
     };
-    let (tasks, cycles): (usize, usize) = (tasks.parse()?, cycles.parse()?);
-    let client = Client::connect(format!("redis+unix://{socket}")).name(name).await?;
+    let (url, form) = (
+        format!("redis+unix://{socket}"),
+        serde_json::from_value(form.as_str().into())?,
+    );
+    let (tasks, cycles) = (tasks.parse()?, cycles.parse()?);
+    match &**build {
+        "current" => {
+            let client = lockwright::Client::connect(url).name(name).await?;
+            run(client, form, tasks, cycles).await
+        }
+        "released" => {
+            let client = released::Client::connect(url).name(name).await?;
+            run(client, form, tasks, cycles).await
+        }
+        _ => bail!("unknown build {build:?} (use current or released)"),
+    }
+}
+
+async fn run(client: impl Locks, form: Form, tasks: usize, cycles: usize) -> Result<()> {
     let run = fastrand::u32(..);
     let mut running = JoinSet::new();
     for task in 0..tasks {
         let client = client.clone();
         running.spawn(async move {
             for cycle in 0..cycles / tasks {
-                let guard = client.lock(format!("{run}:{task}:{cycle}")).await?;
-                guard.unlock().await?;
+                let name = format!("{run}:{task}:{cycle}");
+                client.section(&name, Mode::Plain, form, ready(Ok(()))).await?;
             }
             anyhow::Ok(())
         });
