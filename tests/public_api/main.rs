@@ -26,6 +26,8 @@ mod v0_1_2;
 mod v0_1_3;
 mod v0_1_4;
 mod v0_1_5;
+#[cfg(feature = "postgres")]
+mod v0_1_6;
 
 use std::collections::HashSet;
 use std::error::Error;
