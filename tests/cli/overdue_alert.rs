@@ -62,6 +62,16 @@ async fn only_a_recent_record_of_the_job_passes() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis and jq"]
+async fn check_does_not_scan_the_database() -> Result {
+    let fixture = Fixture::new().await?;
+    complete(&fixture.client, "report", now()?).await?;
+    assert!(!alerts(&fixture.server.url()).await?);
+    assert_eq!(fixture.server.command_calls(&["scan"]), 0);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and jq"]
 async fn crashes_alert_and_a_slow_server_does_not() -> Result {
     let mut fixture = Fixture::new().await?;
     let proxy = Proxy::to(fixture.server.port());
