@@ -1,4 +1,4 @@
-//! An axum service that uses all three locks, with a health check and graceful shutdown.
+//! An axum service that uses all three locks, with a check of its backend and graceful shutdown.
 //!
 //! Start several instances against one Redis, even before Redis itself: they answer 503 until it
 //! appears. The `cli` feature provides axum.
@@ -9,7 +9,7 @@
 //! curl -X POST localhost:3000/invoices                # fair lock
 //! curl -X PUT --json 80 localhost:3000/prices/boots   # write lock
 //! curl localhost:3000/prices/boots                    # cached under a read lock
-//! curl localhost:3000/health
+//! curl localhost:3000/backend                         # for alerts, not for readiness
 //! cargo test --features cli --example axum_service    # the failure branches, without Redis
 //! ```
 //!
@@ -64,8 +64,7 @@ impl App {
     /// written.
     async fn store(&self, held: &Held, value: u64) -> ApiResult<Json<u64>> {
         let row = self.database.fenced(held.name());
-        // A plain `?` would let `Unavailable` pass for an acquire's, which is safe to retry.
-        row.set(held.token(), &value.to_string()).await.map_err(ApiError::Write)?;
+        row.set(held.token(), &value.to_string()).await?;
         Ok(Json(value))
     }
 
@@ -83,6 +82,22 @@ impl App {
     }
 }
 
+/// Runs a write under `lock`. axum drops a handler whose client disconnects, so the write has to
+/// outlast its handler, and log its own failure.
+async fn write<F>(lock: Lock, work: impl FnOnce(Held) -> F + Send + 'static) -> ApiResult<Json<u64>>
+where
+    F: Future<Output = ApiResult<Json<u64>>> + Send + 'static,
+{
+    let guard = lock.await?; // after an error here, the write has not started
+    let logged = async move |held| Ok(work(held).await.map_err(log_failure));
+    guard.call_to_completion(logged).await.map_err(log_failure)?
+}
+
+fn log_failure(error: ApiError) -> ApiError {
+    eprintln!("a write has failed: {error}");
+    ApiError::Write
+}
+
 async fn get_balance(State(app): State<App>, Path(account): Path<String>) -> ApiResult<Json<u64>> {
     app.balance(&account).await.map(Json)
 }
@@ -93,8 +108,7 @@ async fn deposit(
     Json(amount): Json<u32>,
 ) -> ApiResult<Json<u64>> {
     let lock = app.account_lock(&account);
-    // axum drops this handler if its client disconnects, but the lock must outlast the write.
-    lock.call_to_completion(async move |held| {
+    write(lock, async move |held| {
         // This re-enters the lock, which fails after a loss. So it must come before the write.
         let balance = app.balance(&account).await?;
         app.store(&held, balance + u64::from(amount)).await
@@ -105,7 +119,7 @@ async fn deposit(
 /// Assigns consecutive invoice numbers in order of arrival, across all instances.
 async fn create_invoice(State(app): State<App>) -> ApiResult<Json<u64>> {
     let lock = app.client.fair_lock("invoices").timeout(ACQUIRE_TIMEOUT).fail_fast();
-    lock.call_to_completion(async move |held| {
+    write(lock, async move |held| {
         let last = app.load(held.name()).await?.unwrap_or(0);
         app.store(&held, last + 1).await
     })
@@ -129,10 +143,12 @@ async fn set_price(
     Json(price): Json<u64>,
 ) -> ApiResult<Json<u64>> {
     let lock = app.prices.write(&item).lease(WRITE_LEASE).timeout(ACQUIRE_TIMEOUT).fail_fast();
-    lock.call_to_completion(async move |held| app.store(&held, price).await).await
+    write(lock, async move |held| app.store(&held, price).await).await
 }
 
-async fn health(State(app): State<App>) -> ApiResult<String> {
+/// Alert on this, but keep it out of readiness and liveness checks: during an outage, it fails in
+/// every instance at once.
+async fn check_backend(State(app): State<App>) -> ApiResult<String> {
     let round_trip = app.client.ping().await?;
     Ok(format!("ok ({round_trip:?})"))
 }
@@ -147,8 +163,8 @@ enum ApiError {
     Busy,
     #[error("the stored value is not a number")]
     CorruptValue,
-    #[error("the write may have been applied: {0}")]
-    Write(LockError),
+    #[error("the write may have been applied")]
+    Write,
     #[error(transparent)]
     Lock(#[from] LockError),
 }
@@ -170,9 +186,7 @@ impl IntoResponse for ApiError {
             Self::NotFound => StatusCode::NOT_FOUND,
             Self::Busy => StatusCode::SERVICE_UNAVAILABLE,
             Self::Lock(error) if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
-            Self::CorruptValue | Self::Write(_) | Self::Lock(_) => {
-                StatusCode::INTERNAL_SERVER_ERROR
-            }
+            Self::CorruptValue | Self::Write | Self::Lock(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         status.into_response()
     }
@@ -196,13 +210,13 @@ async fn main() -> Result<()> {
     let client = Client::connect(support::url()).lazy()?;
     let mut app = App::new(&client);
     if let Ok(url) = std::env::var("STORE_URL") {
-        app.database = Client::connect(url).lazy()?;
+        app.database = Client::connect(url).namespace(support::NAMESPACE).lazy()?;
     }
     let router = Router::new()
         .route("/accounts/{account}", get(get_balance).post(deposit))
         .route("/invoices", post(create_invoice))
         .route("/prices/{item}", get(get_price).put(set_price))
-        .route("/health", get(health))
+        .route("/backend", get(check_backend))
         .with_state(app);
 
     let port = std::env::var("PORT").unwrap_or_else(|_| "3000".into());
@@ -231,8 +245,8 @@ mod tests {
         response.into_response().status()
     }
 
-    async fn health_status(app: &App) -> StatusCode {
-        health(State(app.clone())).await.into_response().status()
+    async fn backend_status(app: &App) -> StatusCode {
+        check_backend(State(app.clone())).await.into_response().status()
     }
 
     #[tokio::test(start_paused = true)]
@@ -241,7 +255,7 @@ mod tests {
         let faults = app.client.faults()?;
 
         faults.start_outage();
-        assert_eq!(health_status(&app).await, 503);
+        assert_eq!(backend_status(&app).await, 503);
         let started = tokio::time::Instant::now();
         assert_eq!(deposit_status(&app).await, 503);
         let invoice = create_invoice(State(app.clone())).await;
@@ -253,7 +267,7 @@ mod tests {
         assert_eq!(price.into_response().status(), 503);
 
         faults.end_outage();
-        assert_eq!(health_status(&app).await, 200);
+        assert_eq!(backend_status(&app).await, 200);
         assert_eq!(deposit_status(&app).await, 200);
         assert_eq!(app.balance("anna").await?, 50);
         Ok(())

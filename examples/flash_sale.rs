@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 use tokio::time::sleep;
 
+const NAMESPACE: &str = "lockwright-example";
 const PAYMENT_TIME: Duration = Duration::from_millis(1);
 const PAUSE: Duration = Duration::from_secs(2);
 const USAGE: &str = "--url URL, --workers N, --stock N, --fencing or --json";
@@ -72,7 +73,7 @@ struct Sale {
 
 /// Sells until the stock is empty. Each sale is a read-modify-write, which races without a lock.
 async fn sell(url: &str, Worker { id, scenario }: Worker) -> Result<Vec<Sale>> {
-    let client = Client::connect(url).await?;
+    let client = Client::connect(url).namespace(NAMESPACE).await?;
     let stock = client.fenced(scenario.name());
     // Wait until `run_scenario` opens the sale.
     drop(client.rw_lock(scenario.name()).read().await?);
@@ -234,7 +235,7 @@ async fn main() -> Result<()> {
         println!("{}", serde_json::to_string(&sales)?);
         return Ok(());
     }
-    let client = Client::connect(&options.url).await?;
+    let client = Client::connect(&options.url).namespace(NAMESPACE).await?;
     let result = if options.json {
         print_json(&client, &options).await
     } else {

@@ -19,11 +19,7 @@ const JOBS: [&str; 6] = [
 ];
 
 fn workers(client: &Client) -> Lock {
-    client
-        .semaphore("workers", 2)
-        .fair()
-        .lease(Duration::from_secs(10)) // bounds the delay after a crash
-        .max_hold(Duration::from_secs(60)) // frees the permit of a job that hangs
+    client.semaphore("workers", 2).fair().lease(Duration::from_secs(10)) // bounds the delay after a crash
 }
 
 async fn run(client: Client, job: &'static str) -> Result<()> {

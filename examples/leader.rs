@@ -1,6 +1,8 @@
 //! Leader election: the lock holder leads, and its fencing token is its term. PostgreSQL rejects
 //! the transactions of a deposed leader.
 //!
+//! It replaces the tables `example_scheduler` and `example_started_job`.
+//!
 //! ```sh
 //! DATABASE_URL=postgres://postgres@127.0.0.1/postgres cargo run --features postgres --example leader
 //! ```
@@ -10,6 +12,12 @@ use lockwright::{Client, Held};
 use tokio_postgres::{Client as Database, NoTls};
 
 mod support;
+
+const SCHEMA: &str = "
+    DROP TABLE IF EXISTS example_scheduler, example_started_job;
+    CREATE TABLE example_scheduler (term BIGINT);
+    CREATE TABLE example_started_job (name TEXT);
+    INSERT INTO example_scheduler VALUES (0)";
 
 async fn database() -> Result<Database> {
     let (db, connection) = tokio_postgres::connect(&std::env::var("DATABASE_URL")?, NoTls).await?;
@@ -22,10 +30,15 @@ async fn database() -> Result<Database> {
 async fn start_job(db: &mut Database, term: i64, job: &str) -> Result<()> {
     let transaction = db.transaction().await?;
     let updated_rows = transaction
-        .execute("UPDATE scheduler SET term = $1 WHERE term <= $1", &[&term])
+        .execute(
+            "UPDATE example_scheduler SET term = $1 WHERE term <= $1",
+            &[&term],
+        )
         .await?;
     ensure!(updated_rows == 1, "the term is stale");
-    transaction.execute("INSERT INTO started_job VALUES ($1)", &[&job]).await?;
+    transaction
+        .execute("INSERT INTO example_started_job VALUES ($1)", &[&job])
+        .await?;
     Ok(transaction.commit().await?)
 }
 
@@ -46,10 +59,7 @@ async fn schedule(name: &'static str) -> Result<i64> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let mut db = database().await?;
-    let tables =
-        "DROP TABLE IF EXISTS scheduler, started_job; CREATE TABLE started_job (name TEXT);
-        CREATE TABLE scheduler (term BIGINT); INSERT INTO scheduler VALUES (0)";
-    db.batch_execute(tables).await?;
+    db.batch_execute(SCHEMA).await?;
     let (one, two, three) = tokio::try_join!(schedule("one"), schedule("two"), schedule("three"))?;
 
     // Simulate the first leader resuming after a long pause.

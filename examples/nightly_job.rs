@@ -17,14 +17,14 @@ async fn send_report(host: u32) -> Result<()> {
 async fn nightly(host: u32, scheduled: SystemTime) -> Result<()> {
     let client = Client::connect(support::url()).await?;
     let report = client.lock("nightly-report");
-    // `call_once` alone would cancel the job if the lock were lost. The nested call re-enters it.
-    let job = |_| report.call_to_completion(|_| send_report(host));
-    match report.call_once(scheduled, job).await {
+    // The job and its record outlive this caller. Only the loss of the lock cancels the job.
+    let once = |_| report.call_once(scheduled, move |_| send_report(host));
+    match report.call_to_completion(once).await {
         Ok(Some(())) => println!("host {host}: sent the report"),
         Ok(None) => println!("host {host}: skipped, the report is already sent"),
         Err(error) => println!("host {host}: failed, {error}"),
     }
-    client.close().await; // gives a job that has lost its lock time to finish
+    client.close().await;
     Ok(())
 }
 

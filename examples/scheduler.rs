@@ -22,7 +22,7 @@ async fn sync_prices(client: &Client, host: u32) -> Result<()> {
         anyhow::Ok(())
     };
     let lock = client.lock("sync-prices");
-    if lock.call_once(slot, |_| lock.call_to_completion(work)).await?.is_none() {
+    if lock.call_to_completion(|_| lock.call_once(slot, work)).await?.is_none() {
         println!("tick {tick}: skipped on host {host}");
     }
     Ok(())
@@ -41,7 +41,7 @@ async fn run_host(host: u32) -> Result<()> {
         scheduler.run_pending().await;
         sleep(Duration::from_millis(50)).await;
     }
-    client.close().await; // waits for a job that has outlived its lock
+    client.close().await;
     while let Ok(outcome) = reports.try_recv() {
         outcome?;
     }

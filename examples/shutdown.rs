@@ -3,8 +3,6 @@
 //!
 //! Press Ctrl-C while it works, or send it a SIGTERM, as systemd and Kubernetes do.
 
-use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -15,28 +13,21 @@ use tokio::sync::watch;
 
 mod support;
 
-/// Leaves the queue when `stop` completes, but never cancels a job, even if its lock is lost.
+/// Leaves the queue when `stop` completes, but lets a job finish. The job should be one write,
+/// because it continues even if its lock is lost.
 ///
 /// Returns `false` if the job was not started, so do not acknowledge it then.
-pub async fn run(
+async fn run(
     queue: Lock,
     stop: impl Future,
     job: impl Future<Output = Result<()>> + Send + 'static,
 ) -> Result<bool> {
-    let has_started = AtomicBool::new(false);
-    let mut call = pin!(queue.call_to_completion(|_| {
-        has_started.store(true, SeqCst);
-        job
-    }));
-    tokio::select! {
+    let guard = tokio::select! {
         biased; // starts no job once `stop` has completed
-        _ = stop => {}
-        result = &mut call => return result.map(|()| true),
-    }
-    if !has_started.load(SeqCst) {
-        return Ok(false); // dropping the call leaves the queue
-    }
-    call.await.map(|()| true)
+        _ = stop => return Ok(false),
+        guard = queue.lock() => guard?,
+    };
+    guard.call_to_completion(|_| job).await.map(|()| true)
 }
 
 async fn job() -> Result<()> {

@@ -72,7 +72,7 @@ async fn jobs(runners: [&Client; 2]) -> Result<()> {
         let turn = runners[number % 2].fair_lock("jobs").on_wait(move |_| {
             let _ = queued.send(());
         });
-        let job = turn.call(async move |_| {
+        let job = turn.call_to_completion(async move |_| {
             println!("fair lock: job {number} runs");
             anyhow::Ok(())
         });

@@ -89,7 +89,7 @@ async fn shutdown_drains_queued_requests_in_order_and_releases_all_locks() -> Re
     let server = Server::start();
     let mut stopping = Instance::start(&server).await?;
     let other = Instance::start(&server).await?;
-    let client = Client::connect(server.url()).await?;
+    let client = Client::connect(server.url()).namespace(crate::NAMESPACE).await?;
     assert_eq!(stopping.status("GET /prices/boots").await?, 404);
     assert_eq!(client.inspect("prices:*").await?.len(), 1);
 
@@ -114,15 +114,15 @@ async fn shutdown_drains_queued_requests_in_order_and_releases_all_locks() -> Re
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn health_check_follows_the_backend() -> Result {
+async fn backend_check_follows_the_server() -> Result {
     let server = Server::start();
     let instance = Instance::start(&server).await?;
-    assert_eq!(instance.status("GET /health").await?, 200);
+    assert_eq!(instance.status("GET /backend").await?, 200);
     server.signal("STOP");
-    assert_eq!(instance.status("GET /health").await?, 503);
+    assert_eq!(instance.status("GET /backend").await?, 503);
     server.signal("CONT");
     with_timeout("recovery", async {
-        while instance.status("GET /health").await? != 200 {}
+        while instance.status("GET /backend").await? != 200 {}
         Ok(())
     })
     .await
@@ -134,9 +134,9 @@ async fn starts_before_redis_and_recovers_when_it_appears() -> Result {
     let mut server = Server::start();
     server.kill();
     let instance = Instance::start(&server).await?;
-    assert_eq!(instance.status("GET /health").await?, 503);
+    assert_eq!(instance.status("GET /backend").await?, 503);
     server.restart();
     assert_eq!(call(instance.port, "POST /invoices", "").await?, 1);
-    assert_eq!(instance.status("GET /health").await?, 200);
+    assert_eq!(instance.status("GET /backend").await?, 200);
     Ok(())
 }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::{Client, Faults, Lock, LockError};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// In virtual time.
 const STEP: Duration = Duration::from_millis(100);
@@ -109,41 +109,5 @@ async fn nested_result_tells_a_late_lock_from_work_that_has_not_started() -> Res
     assert!(matches!(pay().await, Ok(Err(LockError::Unavailable(_)))));
     assert!(matches!(pay().await, Err(LockError::Unavailable(_))));
     assert!(!shop.is_recorded.load(SeqCst));
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn scheduled_job_in_a_nested_call_to_completion_finishes_after_a_loss() -> Result<()> {
-    let shop = Shop::open().await?;
-    let (lock, work) = (shop.lock("payment"), shop.clone());
-    let job = async move |_| {
-        work.charge_and_lose("payment").await;
-        work.record().await
-    };
-    let run = lock.call_once(SystemTime::now(), |_| lock.call_to_completion(job));
-    assert!(matches!(run.await, Err(LockError::Interrupted { .. })));
-    // The outer call has returned at the loss, and only `close` waits for the job.
-    assert!(!shop.is_recorded.load(SeqCst));
-    shop.client.close().await;
-    assert!(shop.is_recorded.load(SeqCst));
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn slot_is_recorded_after_a_timeout_only_if_its_call_is_spawned() -> Result<()> {
-    for is_spawned in [true, false] {
-        let (shop, slot) = (Shop::open().await?, SystemTime::now());
-        let (lock, work) = (shop.lock("invoices"), shop.clone());
-        let inner = lock.clone();
-        let run = lock.call_once(slot, move |_| inner.call_to_completion(|_| work.record()));
-        let timed_out = match is_spawned {
-            true => timeout(STEP / 2, tokio::spawn(run)).await.is_err(),
-            false => timeout(STEP / 2, run).await.is_err(),
-        };
-        sleep(STEP).await;
-        assert!(timed_out && shop.is_recorded.load(SeqCst));
-        let again = lock.call_once(slot, async |_| anyhow::Ok(())).await?;
-        assert_eq!(again.is_none(), is_spawned);
-    }
     Ok(())
 }

@@ -24,12 +24,13 @@ mod http;
 mod locks_first;
 #[cfg(feature = "postgres")]
 mod postgres_cache;
-mod shutdown;
 #[path = "../support/mod.rs"]
 mod support;
 
 #[cfg(feature = "cli")]
 type Result<T = ()> = anyhow::Result<T>;
+
+const NAMESPACE: &str = "lockwright-example";
 
 /// Returns a command for a prebuilt example. `cargo test` builds the examples, but `cargo test
 /// --test examples` does not.
@@ -78,7 +79,7 @@ macro_rules! on_both_backends {
 /// Runs an example and returns its output.
 fn output(backend: Backend, name: &str, arguments: &[&str]) -> String {
     let server = matches!(backend, Backend::Redis).then(Server::start);
-    let url = server.as_ref().map(Server::url);
+    let url = server.as_ref().map(|server| server.url() + "?namespace=shop");
     let url_option = url.iter().flat_map(|url| ["--url", url]);
     let arguments: Vec<_> = url_option.chain(arguments.iter().copied()).collect();
     let output = start(name, &arguments).wait_with_output().expect("wait for the example");
@@ -87,10 +88,15 @@ fn output(backend: Backend, name: &str, arguments: &[&str]) -> String {
         "{name}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
-    assert!(
-        server.is_none_or(|server| server.script_calls() > 1),
-        "{name} did not use the Redis server"
-    );
+    if let Some(server) = server {
+        assert!(
+            server.script_calls() > 1,
+            "{name} did not use the Redis server"
+        );
+        let count_others = "return #redis.call('KEYS', '*') - #redis.call('KEYS', ARGV[1] .. ':*')";
+        let others = server.connection().ok(&["EVAL", count_others, "0", NAMESPACE]).int();
+        assert_eq!(others, 0, "{name} left keys outside its namespace");
+    }
     String::from_utf8(output.stdout).expect("UTF-8 output")
 }
 

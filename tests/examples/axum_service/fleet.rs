@@ -34,7 +34,7 @@ impl Fleet {
         let separator = if lock_url.contains('?') { '&' } else { '?' };
         let url = format!("{lock_url}{separator}lease=9s");
         let slow_link = Proxy::to(postgres.port());
-        let database = Client::connect(postgres.url()).await?;
+        let database = Client::connect(postgres.url()).namespace(crate::NAMESPACE).await?;
         let writer = Instance::start_with(&url, Some(postgres.url_at(slow_link.port()))).await?;
         let mut readers = Vec::new();
         for _ in 0..2 {
@@ -45,7 +45,7 @@ impl Fleet {
         Ok(Self {
             writer,
             readers,
-            locks: Client::connect(lock_url).await?,
+            locks: Client::connect(lock_url).namespace(crate::NAMESPACE).await?,
             database,
             _slow_link: slow_link,
         })
@@ -54,7 +54,7 @@ impl Fleet {
     /// Its writes fail fast until it has reconnected.
     async fn wait_for_writer(&self) -> Result {
         with_timeout("the reconnect", async {
-            while self.writer.status("GET /health").await? != 200 {
+            while self.writer.status("GET /backend").await? != 200 {
                 sleep(POLL_INTERVAL).await;
             }
             Ok(())
