@@ -65,19 +65,33 @@ async fn reject_whole_job_within_call_once(fault: Fault, repeated: usize) -> Res
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_in_virtual_time() -> Result<()> {
-    use Fault::*;
-    for fault in [
-        DroppedCaller,
-        Stop,
-        StopDuringSlowWrite,
-        CutOff,
-        MaxHold,
-        Outage,
-    ] {
-        check_taught_forms(fault).await?;
-    }
-    Ok(())
+async fn dropped_caller() -> Result<()> {
+    check_taught_forms(Fault::DroppedCaller).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop() -> Result<()> {
+    check_taught_forms(Fault::Stop).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_during_slow_write() -> Result<()> {
+    check_taught_forms(Fault::StopDuringSlowWrite).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn cut_off() -> Result<()> {
+    check_taught_forms(Fault::CutOff).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn max_hold() -> Result<()> {
+    check_taught_forms(Fault::MaxHold).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage() -> Result<()> {
+    check_taught_forms(Fault::Outage).await
 }
 
 #[tokio::test]
