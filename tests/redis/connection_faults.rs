@@ -1,5 +1,7 @@
 //! Broken connections, and requests or messages that are lost or invalid.
 
+use std::io::{Write, read_to_string};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -101,6 +103,23 @@ async fn polling_recovers_from_a_lost_message() -> Result {
     within(1500 * MILLI + MARGIN, writer.lock("a").lock()).await?.unlock().await?;
     assert_eq!(proxy.clear_faults(), 0);
 
+    Ok(())
+}
+
+/// A gap among the replies would give each later one to the wrong request, which TCP cannot do.
+#[test]
+fn proxy_drops_a_message_without_the_replies_around_it() -> Result {
+    let server = TcpListener::bind("127.0.0.1:0")?;
+    let proxy = Proxy::to(server.local_addr()?.port());
+    proxy.inject("granted", Fault::Drop, 1);
+    let client = TcpStream::connect(("127.0.0.1", proxy.port()))?;
+    let message = |text| format!(">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$7\r\n{text}\r\n");
+    let (kept, dropped) = (message("recheck"), message("granted"));
+    server
+        .accept()?
+        .0
+        .write_all(format!("{kept}:1\r\n{dropped}:2\r\n").as_bytes())?;
+    assert_eq!(read_to_string(client)?, format!("{kept}:1\r\n:2\r\n"));
     Ok(())
 }
 

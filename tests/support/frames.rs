@@ -1,4 +1,4 @@
-//! Splits a byte stream into RESP requests.
+//! Splits a byte stream into RESP requests, and finds the pub/sub messages among replies.
 
 /// Buffers the bytes of an incomplete request.
 #[derive(Default)]
@@ -23,6 +23,22 @@ fn length(bytes: &[u8]) -> Option<usize> {
     if bytes.first()? != &b'*' || !bytes.get(1)?.is_ascii_digit() {
         return Some(bytes.len());
     }
+    array_length(bytes)
+}
+
+/// Returns the pub/sub message with which `bytes` begin, in RESP2 or RESP3, if it is complete.
+pub fn leading_message(bytes: &[u8]) -> Option<&[u8]> {
+    let [b'*' | b'>', rest @ ..] = bytes else {
+        return None;
+    };
+    if !rest.starts_with(b"3\r\n$7\r\nmessage") && !rest.starts_with(b"3\r\n$8\r\nsmessage") {
+        return None;
+    }
+    Some(&bytes[..array_length(bytes)?])
+}
+
+/// Returns the length of an array of strings, or `None` if it is incomplete.
+fn array_length(bytes: &[u8]) -> Option<usize> {
     let (arguments, mut offset) = number(bytes, 1)?;
     for _ in 0..arguments {
         let (length, start) = number(bytes, offset + 1)?;

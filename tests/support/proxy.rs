@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use super::frames::Frames;
+use super::frames::{Frames, leading_message};
 use super::resp::{Connection, Reply};
 
 /// The direction of traffic through the proxy.
@@ -325,9 +325,7 @@ fn pump(link: &Link, direction: Direction, state: &State) {
         }
         let forwarded = match direction {
             Direction::ToServer => state.apply_faults(link, frames.push(&bytes[..read])),
-            // A pub/sub message arrives in a read of its own, so later traffic is unaffected.
-            Direction::ToClient if state.fault(&bytes[..read]) == Some(Fault::Drop) => continue,
-            Direction::ToClient => bytes[..read].to_vec(),
+            Direction::ToClient => state.drop_messages(&bytes[..read]),
         };
         if !state.forward(pipe, to, &forwarded) {
             return;
@@ -380,6 +378,26 @@ impl State {
                 }
                 _ => {}
             }
+        }
+        forwarded
+    }
+
+    /// Removes the pub/sub messages that a rule drops. The same read can also contain replies.
+    fn drop_messages(&self, mut bytes: &[u8]) -> Vec<u8> {
+        if self.rules.lock().unwrap().is_empty() {
+            return bytes.to_vec();
+        }
+        let mut forwarded = Vec::new();
+        while let [first, rest @ ..] = bytes {
+            bytes = match leading_message(bytes) {
+                Some(message) if self.fault(message) == Some(Fault::Drop) => {
+                    &bytes[message.len()..]
+                }
+                _ => {
+                    forwarded.push(*first);
+                    rest
+                }
+            };
         }
         forwarded
     }
