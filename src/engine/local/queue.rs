@@ -225,7 +225,7 @@ impl Turn {
 
     /// Leaves the hold to the next task, or returns it if it must be released.
     pub fn hand_off(mut self) -> Option<OwnedTicket> {
-        if self.hold().ticket.end_use() && self.membership.has_other_members() {
+        if self.has_successor() && self.hold().ticket.try_hand_off() {
             None
         } else {
             self.slot.take()
@@ -266,12 +266,11 @@ impl Permit {
         let hold = self.hold.take()?;
         // If all other members leave concurrently, dropping this releases the spare permit.
         let membership = self.queue.join();
-        let is_reusable = hold.ticket.end_use();
         self.queue.has_long_holds.store(
             hold.ticket.now() - self.acquired_at > LOCAL_HANDOFF_WINDOW,
             SeqCst,
         );
-        if !is_reusable || !membership.has_other_members() {
+        if !membership.has_other_members() || !hold.ticket.try_hand_off() {
             return Some(hold);
         }
         self.queue.spare_permits.lock_unpoisoned().push(hold);

@@ -8,6 +8,7 @@
 mod flights;
 mod handoff;
 mod hits;
+mod reconnect;
 pub mod scheduler;
 mod tickets;
 

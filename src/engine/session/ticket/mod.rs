@@ -33,7 +33,7 @@
 //! | | Renewer | On its reply: `on_renewed`, `on_not_held` | |
 //! | | Any release or shutdown, or the `OwnedTicket` when it is kept or disowned | `end`, `abandon`, `begin_keep` | |
 //! | `user` | Acquirer | `begin_use`, also for a spare permit | A waiting ticket gains none |
-//! | | User | `move_to`, `move_to_background`, `end_use` | |
+//! | | User | `move_to`, `move_to_background`, `try_hand_off`, `end_use` | |
 //! | `deadline` | Acquirer | While its acquire still waits for something else: `set_deadline`, `clear_deadline` | |
 //! | `is_contended` | Events, acquirer, renewer | On `on_contended`, or a grant or renewal that reports a waiter. Also on `on_disconnected`, and at the exit of a synchronous program | Never cleared |
 //! | `wanted_at` | The same | As above, but not on a disconnect, and not while the ticket is queued | Implies `is_contended`. Only `on_queued` clears it, if the ticket is then waiting |

@@ -40,6 +40,20 @@ impl Ticket {
         is_reusable
     }
 
+    /// Marks the hold as idle if another task may take it over, and returns whether it did.
+    ///
+    /// Any other hold stays in use until its release. A reconnect expires an idle hold, which its
+    /// last user would then take for a loss.
+    pub fn try_hand_off(&self) -> bool {
+        self.update_silently(|state, now| {
+            let is_shareable = state.is_shareable(now);
+            if is_shareable {
+                state.user = None;
+            }
+            is_shareable
+        })
+    }
+
     /// Transfers the hold from its task to the client itself. Returns `false` if it is already contended.
     pub fn move_to_background(&self) -> bool {
         self.update_silently(|state, _| {
