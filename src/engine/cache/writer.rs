@@ -35,6 +35,7 @@ impl AcquireObserver for Writers {
     }
 
     fn on_write_granted(&self, session: &Session, lock: &Arc<str>) {
+        self.blocked.on_write_granted(lock);
         if session.capabilities().can_change_primary {
             self.recent_writes.record(lock);
         }

@@ -40,7 +40,7 @@ impl Session {
             return listing.clone();
         }
         let (backend, name) = (self.backend.clone(), lock.clone());
-        let task = self.tasks.spawn_with_output(async move {
+        let task = self.tasks.spawn_cancellable(async move {
             // After an error, the wait itself reports or outlasts the outage.
             let queues = backend.inspect_named(&name).await.unwrap_or_default();
             queues.into_iter().filter_map(only_probes).collect()

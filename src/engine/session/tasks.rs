@@ -23,7 +23,7 @@ pub struct Tasks {
     lifecycle: Arc<Lifecycle>,
 }
 
-/// Resolves to a task's output, or to [`LockError::Closed`]. Dropping it does not stop the task.
+/// Resolves to a task's output, or to [`LockError::Closed`].
 pub struct TaskOutput<T>(oneshot::Receiver<T>);
 
 impl Tasks {
@@ -50,13 +50,30 @@ impl Tasks {
         })
     }
 
-    /// Like [`spawn`](Self::spawn), for a task whose output a caller may wait for.
+    /// Like [`spawn`](Self::spawn), for a task whose output a caller may wait for. The task
+    /// continues if the output is dropped.
     pub fn spawn_with_output<F>(&self, task: F) -> TaskOutput<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
         self.spawn(task.map(|output| sender.send(output)));
+        TaskOutput(receiver)
+    }
+
+    /// Like [`spawn_with_output`](Self::spawn_with_output), but dropping the output stops the task.
+    pub fn spawn_cancellable<F>(&self, task: F) -> TaskOutput<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let (mut sender, receiver) = oneshot::channel();
+        self.spawn(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                output = task => drop(sender.send(output)),
+            }
+        });
         TaskOutput(receiver)
     }
 

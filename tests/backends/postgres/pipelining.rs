@@ -340,3 +340,24 @@ async fn own_session_is_pipelined() -> Result {
     }
     Ok(())
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cancelled_listing_is_not_sent() -> Result {
+    let server = server_with_schema().await?;
+    let (pool, tap) = (Service::pgbouncer(&server), Tap::default());
+    let client = tap.connect(&pool, "lease=10m").await?;
+
+    // While this statement is unfinished, the listings stay in the backlog.
+    tap.is_paused.send_replace(true);
+    let _ahead = tokio::spawn(client.lock("ahead").lock());
+    eventually("the acquire", || !tap.find("ahead").is_empty()).await;
+    for _ in 0..20 {
+        assert!(client.lock("unread").is_locked().now_or_never().is_none());
+    }
+    tap.is_paused.send_replace(false);
+    assert!(!client.lock("awaited").is_locked().await?);
+    assert_eq!(tap.find("awaited").len(), 1);
+    assert_eq!(tap.find("unread").len(), 0);
+    Ok(())
+}

@@ -14,6 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::connection::Connection;
+use super::listings::ListingGate;
 use super::server::Command;
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
@@ -33,6 +34,7 @@ pub struct BatchingBackend {
     client_id: String,
     names: OperationNames,
     fenced_writes: AtomicU64,
+    listings: ListingGate,
 }
 
 enum Job {
@@ -53,7 +55,11 @@ struct QueuedRequest {
 type ReplyTo<T> = oneshot::Sender<Result<T>>;
 
 impl BatchingBackend {
-    pub fn start(connection: &Arc<Connection>, client_id: &str) -> Arc<Self> {
+    pub fn start(
+        connection: &Arc<Connection>,
+        client_id: &str,
+        listings: ListingGate,
+    ) -> Arc<Self> {
         let (jobs, receiver) = unbounded_channel();
         tokio::spawn(dispatch(connection.clone(), receiver));
         Arc::new(Self {
@@ -62,6 +68,7 @@ impl BatchingBackend {
             client_id: client_id.to_owned(),
             names: OperationNames::new(client_id),
             fenced_writes: AtomicU64::new(0),
+            listings,
         })
     }
 
@@ -204,11 +211,13 @@ impl Backend for BatchingBackend {
 
     async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {
         assert!(!name.contains('*'), "patterns are not simulated");
+        self.listings.pass().await;
         let lines = self.eval(INSPECT_SCRIPT, ScriptCall::inspect(name)).await?;
         Ok(codec::decode_locks(&lines, |_| Some(name.to_owned())).collect())
     }
 
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.listings.pass().await;
         let lines = self.eval(INSPECT_SCRIPT, ScriptCall::inspect_holders(name)).await?;
         Ok(codec::decode_locks(&lines, |_| Some(name.to_owned())).collect())
     }

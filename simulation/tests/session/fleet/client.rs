@@ -42,7 +42,7 @@ impl Client {
     pub(super) fn connect(fleet: &Fleet, client_id: String) -> Self {
         let (sender, events) = unbounded_channel();
         let connection = Connection::open(&fleet.server, &client_id, fleet.round_trip, sender);
-        let backend = BatchingBackend::start(&connection, &client_id);
+        let backend = BatchingBackend::start(&connection, &client_id, fleet.listings.clone());
         let config = SessionConfig {
             client_id,
             lease: 30 * SECOND,

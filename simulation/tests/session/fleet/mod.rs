@@ -6,6 +6,7 @@
 mod backend;
 mod client;
 mod connection;
+mod listings;
 mod numbering;
 mod rows;
 mod server;
@@ -17,6 +18,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 pub use self::client::{Client, Outcome, work};
+use self::listings::ListingGate;
 use self::rows::Rows;
 use self::server::Server;
 pub use self::server::Speed;
@@ -32,6 +34,7 @@ const CLIENT_PREFIX: &str = "client-";
 pub struct Fleet {
     pub server: Server,
     pub rows: Arc<Rows>,
+    pub listings: ListingGate,
     /// For the clients that start from now on.
     pub min_cache_window: u32,
     round_trip: Duration,
@@ -43,6 +46,7 @@ impl Fleet {
         Self {
             server: Server::start(),
             rows: Arc::default(),
+            listings: ListingGate::default(),
             min_cache_window: MIN_WINDOW,
             round_trip,
             clients: Mutex::default(),

@@ -157,8 +157,11 @@ mod tests {
     /// Returns the numbers of the commands in each statement that a pooler receives.
     async fn statements(commands: impl IntoIterator<Item = Command>) -> Vec<Vec<usize>> {
         let (jobs, incoming) = unbounded_channel();
+        let mut callers = Vec::new();
         for command in commands {
-            assert!(jobs.send(QueuedCall::new(command, oneshot::channel().0)).is_ok());
+            let (reply, caller) = oneshot::channel();
+            callers.push(caller);
+            assert!(jobs.send(QueuedCall::new(command, reply)).is_ok());
         }
         let mut backlog = Backlog::new(incoming, SchemaVersion::V2);
         backlog.fill().await;

@@ -103,8 +103,9 @@ impl QueuedCall {
     }
 
     /// A cancelled request is not repeated, because it could arrive after its own release.
+    /// A cancelled listing is not sent at all.
     pub fn is_obsolete(&self) -> bool {
-        self.is_repeated && self.reply.is_closed()
+        (self.is_repeated || self.is_listing()) && self.reply.is_closed()
     }
 
     /// Returns the tickets that the request names. A transfer has its source in place of an owner.

@@ -123,6 +123,15 @@ impl BlockedLocks {
         self.pass_by(session, state, check_at);
     }
 
+    /// Forgets a lock whose way is clear. The state cannot tell that from its own ticket if that has
+    /// given up, as a batch of `write_all` does, and the retry was granted at once.
+    pub fn on_write_granted(&self, lock: &str) {
+        let locks = &mut self.state.lock_unpoisoned().locks;
+        if locks.get_mut(lock).is_some_and(|blocked| !blocked.has_waiters()) {
+            locks.remove(lock);
+        }
+    }
+
     /// Makes the task check the locks at `time`, unless it will do so earlier.
     fn pass_by(
         self: &Arc<Self>,
@@ -161,8 +170,16 @@ impl BlockedLocks {
     }
 
     async fn check(self: Arc<Self>, session: Arc<Session>, lock: Arc<str>) {
-        let scope = self.state.lock_unpoisoned().locks.get(&lock).map(Blocked::scope);
-        let listing = list(&session, &lock, scope.unwrap_or(Scope::Holders)).await;
+        let (scope, forgotten) = match self.state.lock_unpoisoned().locks.get(&lock) {
+            Some(blocked) => (blocked.scope(), blocked.forgotten()),
+            None => return,
+        };
+        // Behind a pooler, writes overtake their listings, which would pile up without this.
+        let listing = tokio::select! {
+            biased;
+            () = forgotten => return,
+            listing = list(&session, &lock, scope) => listing,
+        };
         let expects_crash = self.state.lock_unpoisoned().expects_crash();
         let suspects = self.update(&session, &lock, |blocked| match &listing {
             Some(listing) => blocked.on_listing(listing, expects_crash),

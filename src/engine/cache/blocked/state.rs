@@ -32,6 +32,7 @@ use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::engine::cache::signal::is_heartbeat;
@@ -70,6 +71,8 @@ pub struct Blocked {
     pub check_at: Instant,
     /// A listing was requested, and has had no result yet.
     is_checking: bool,
+    /// Never sends. See [`Blocked::forgotten`].
+    lifetime: watch::Sender<()>,
 }
 
 pub struct Waiter {
@@ -141,6 +144,7 @@ impl Blocked {
             holders: BTreeMap::new(),
             covered_count: usize::MAX,
             is_checking: false,
+            lifetime: watch::Sender::default(),
             check_at,
         }
     }
@@ -212,6 +216,20 @@ impl Blocked {
         let is_due_soon = self.is_checking || self.check_at <= now + REVOKE_INTERVAL;
         !self.writers.is_empty()
             || (!self.waiter.was_granted() && (is_due_soon || !self.waiter.ticket.is_ended()))
+    }
+
+    /// Returns whether any of the known waiters still waits, in the queue or aside.
+    pub fn has_waiters(&mut self) -> bool {
+        self.forget_finished_writers();
+        !self.writers.is_empty() || self.waiter.ticket.is_waiting()
+    }
+
+    /// Completes when this state is dropped, after which nothing would read a listing.
+    pub fn forgotten(&self) -> impl Future<Output = ()> + use<> {
+        let mut lifetime = self.lifetime.subscribe();
+        async move {
+            let _ = lifetime.changed().await;
+        }
     }
 
     /// Returns whether the head of the queue has only just asked the holders to release.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::OwnedTicket;
+use crate::engine::session::tasks::TaskOutput;
 use crate::protocol::timing::RECHECK_INTERVAL;
 use crate::protocol::{TicketId, TicketInfo};
 use crate::sync::MutexExt;
@@ -35,6 +36,8 @@ struct State {
     final_stretch: Duration,
     next_listing: Instant,
     first_to_expire: Option<Lease>,
+    /// The latest listing, which is cancelled when the wait ends.
+    listing: Option<TaskOutput<()>>,
 }
 
 struct Lease {
@@ -64,18 +67,22 @@ impl OwnedTicket {
                 final_stretch: (lease / 4).min(2 * RECHECK_INTERVAL),
                 next_listing: now,
                 first_to_expire: None,
+                listing: None,
             })))
         });
         if !state.lock_unpoisoned().start_listing(now, lease) {
             return;
         }
-        let (state, backend, ticket) = (
-            state.clone(),
+        let (reader, backend, ticket) = (
+            Arc::downgrade(state),
             self.session.backend.clone(),
             self.ticket.clone(),
         );
-        self.session.tasks.spawn(async move {
+        let listing = self.session.tasks.spawn_cancellable(async move {
             let listing = backend.holders(&ticket.request.lock).await;
+            let Some(state) = reader.upgrade() else {
+                return;
+            };
             let mut state = state.lock_unpoisoned();
             match listing {
                 Ok(holders) => state.update(Lease::first_to_expire(
@@ -86,6 +93,7 @@ impl OwnedTicket {
                 Err(_) => state.first_to_expire = None,
             }
         });
+        state.lock_unpoisoned().listing = Some(listing);
     }
 
     /// Reports the grant that has just arrived, if it is a takeover.
