@@ -19,7 +19,7 @@ pub use connection::*;
 #[cfg(feature = "metrics")]
 pub use descriptions::describe_metrics;
 pub use spans::{HoldSpan, WaitOutcome, WaitSpan};
-pub use throttled::{FailureLog, RefreshLog, SkipLog};
+pub use throttled::{DeadlockLog, FailureLog, RefreshLog, SkipLog};
 pub use window::{WindowLoad, WindowMonitor};
 
 use crate::error::LossReason;
@@ -60,7 +60,7 @@ impl TakeoverLog {
 }
 
 /// Why a wait may never end.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DeadlockCause {
     BareGuard,
     SuspendedSibling,
@@ -68,7 +68,7 @@ pub enum DeadlockCause {
     OtherClient,
 }
 
-pub fn possible_deadlock(lock: &str, cause: DeadlockCause) {
+fn possible_deadlock(lock: &str, cause: DeadlockCause) {
     let explanation = match cause {
         DeadlockCause::BareGuard => {
             "this task waits for a lock that it acquired earlier, which never ends unless another \

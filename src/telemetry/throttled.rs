@@ -1,13 +1,13 @@
 //! Warnings whose cause can recur many times a second.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use tracing::warn;
 
-use super::TARGET;
+use super::{DeadlockCause, TARGET, possible_deadlock};
 use crate::sync::MutexExt;
 
 /// The shortest time between two warnings of one kind.
@@ -47,6 +47,18 @@ impl SkipLog {
             "try_call has skipped its work, because a cache holds this name for one of its keys \
              (rename the lock, or use call to make the cache release it)"
         );
+    }
+}
+
+/// Reports the possible deadlocks on one lock, whose waiters would all log the same line.
+#[derive(Default)]
+pub struct DeadlockLog(Mutex<BTreeMap<DeadlockCause, Throttle>>);
+
+impl DeadlockLog {
+    pub fn suspected(&self, lock: &str, cause: DeadlockCause) {
+        if self.0.lock_unpoisoned().entry(cause).or_default().admit() {
+            possible_deadlock(lock, cause);
+        }
     }
 }
 

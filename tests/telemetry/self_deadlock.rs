@@ -83,7 +83,7 @@ async fn jobs_that_fill_a_semaphore_and_need_it_again_warn() -> Result {
             })
         };
         assert_eq!(tokio::try_join!(job(), job())?, (false, false));
-        assert_eq!(warning_count(), before + 2);
+        assert_eq!(warning_count(), before + 1);
     }
     assert!(logs::thread_lines().last().unwrap().contains("not reentrant"));
     Ok(())
@@ -97,6 +97,42 @@ async fn nested_permits_that_take_turns_do_not_warn() -> Result {
         pool.call(|_| try_join_all((0..40).map(step))).await?;
     }
     assert_eq!(warning_count(), 0);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_nested_steps_warn_once() -> Result {
+    let (_collecting, client) = (logs::collect(), Client::connect("memory://").await?);
+    for pool in [client.semaphore("a", 5), client.semaphore("b", 5).fair()] {
+        let before = warning_count();
+        let step = |_| pool.call(|_| sleep(2500 * MILLI).map(anyhow::Ok));
+        pool.call(|_| try_join_all((0..200).map(step))).await?;
+        assert_eq!(warning_count(), before + 1);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn siblings_behind_a_slow_guard_warn_once() -> Result {
+    let (_collecting, client) = (logs::collect(), Client::connect("memory://").await?);
+    let step = async |_| {
+        let _guard = client.lock("a").await?;
+        sleep(2500 * MILLI).map(anyhow::Ok).await
+    };
+    try_join_all((0..20).map(step)).await?;
+    assert_eq!(warning_count(), 1);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn warning_hides_neither_another_lock_nor_a_later_deadlock() -> Result {
+    let (_collecting, client) = (logs::collect(), Client::connect("memory://").await?);
+    let pools = [client.semaphore("a", 1), client.semaphore("b", 1)];
+    for expected in [2, 4] {
+        let jobs = pools.iter().map(|pool| pool.call(|_| pool.try_lock_for(15 * SECOND)));
+        try_join_all(jobs).await?;
+        assert_eq!(warning_count(), expected);
+    }
     Ok(())
 }
 

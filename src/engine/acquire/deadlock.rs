@@ -20,7 +20,7 @@ use crate::engine::reentry::runner::Runner;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::{Ticket, User};
 use crate::protocol::{Feature, Kind};
-use crate::telemetry::{self, DeadlockCause};
+use crate::telemetry::DeadlockCause;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);
 
@@ -138,7 +138,7 @@ impl Suspect {
                 _ => DeadlockCause::BareGuard,
             };
             if self.runner().is_some() {
-                telemetry::possible_deadlock(&self.entry.name, cause);
+                self.entry.deadlocks().suspected(&self.entry.name, cause);
             }
             return;
         }

@@ -29,6 +29,7 @@ use crate::error::LockError;
 use crate::protocol::timing::WATCHDOG_INTERVAL;
 use crate::protocol::{Feature, Kind, RELAXED_RECHECK_INTERVAL};
 use crate::sync::MutexExt;
+use crate::telemetry::DeadlockLog;
 
 /// The task at the front of a local queue is polled at least once per recheck. After this long
 /// without a poll, the others stop waiting behind it.
@@ -81,6 +82,7 @@ pub struct LockEntry {
     shared_read: Mutex<Weak<Permit>>,
     /// For the deadlock warnings.
     last_acquire: Mutex<Option<LastAcquire>>,
+    deadlocks: OnceLock<Box<DeadlockLog>>,
 }
 
 #[derive(Clone)]
@@ -139,6 +141,7 @@ impl LockTable {
             owners: OnceLock::new(),
             shared_read: Mutex::default(),
             last_acquire: Mutex::default(),
+            deadlocks: OnceLock::new(),
         });
         slot.insert(Registration {
             hash,
@@ -176,6 +179,10 @@ impl LockEntry {
 
     pub fn owners(&self) -> &Owners {
         self.owners.get_or_init(Box::default)
+    }
+
+    pub(super) fn deadlocks(&self) -> &DeadlockLog {
+        self.deadlocks.get_or_init(Box::default)
     }
 
     pub fn queue(&self, key: QueueKey) -> Arc<LocalQueue> {
