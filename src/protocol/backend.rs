@@ -166,6 +166,9 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Like [`inspect_named`](Self::inspect_named), but may leave out the waiters, of which there can
     /// be thousands.
+    ///
+    /// Exclusion rests on this listing, so it must omit no holder. A backend that is in doubt lists
+    /// the ticket, or fails.
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.inspect_named(name).await
     }

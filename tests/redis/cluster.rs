@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, ConnectError, Lock};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::wait_for_waiters;
 use crate::support::cluster::Cluster;
@@ -289,5 +289,30 @@ async fn locks_survive_resharding_and_failover() -> Result {
             .any(|(node, server)| node != 1 && subscriber_count(server) > 0)
     };
     eventually("all connections to close", || !has_subscribers()).await;
+    Ok(())
+}
+
+/// The same listing keeps siblings out of a lock that is lent to an owner.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn migrating_lock_does_not_look_free_without_asking() -> Result {
+    let cluster = Cluster::start(3, 0).await;
+    let name = SlotName::new(&cluster, 0, "a");
+    cluster.ok(1, "ACL SETUSER default -asking");
+    let client = Client::connect(cluster.url()).await?;
+    let lock = client.lock(&name.text);
+    let _guard = lock.lock().await?;
+    cluster.open_slot(name.slot, 0, 1);
+    let (port, key) = (
+        cluster.nodes[1].port(),
+        format!("lockwright:{{{}}}", name.text),
+    );
+    cluster.ok(0, &format!("MIGRATE 127.0.0.1 {port} {key} 0 5000"));
+    assert_eq!(client.inspect(&name.text).await?, []);
+
+    let mut is_locked = Box::pin(lock.is_locked());
+    assert_eq!(timeout(500 * MILLI, &mut is_locked).await.ok(), None);
+    cluster.move_slot(name.slot, 0, 1);
+    assert!(is_locked.await?);
     Ok(())
 }

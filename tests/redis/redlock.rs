@@ -1,5 +1,6 @@
 //! Redlock: a lock is held while a majority of independent servers grants it.
 
+mod holders;
 mod listing;
 
 use std::sync::Mutex;

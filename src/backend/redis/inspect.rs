@@ -42,7 +42,7 @@ pub async fn inspect(router: &Router, keys: &Keys, selection: Selection) -> Resu
     Ok(locks)
 }
 
-/// Reads one lock without its queue.
+/// Reads one lock without its queue. Fails if it is migrating and cannot be followed.
 pub async fn inspect_holders(router: &Router, keys: &Keys, name: &str) -> Result<Vec<LockInfo>> {
     let lines = run_script(router, &[keys.lock(name)]).await?;
     Ok(codec::decode_locks(&lines, |key| keys.lock_name(key)).collect())
@@ -50,14 +50,14 @@ pub async fn inspect_holders(router: &Router, keys: &Keys, name: &str) -> Result
 
 async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<String>> {
     let keys: Vec<_> = names.iter().flat_map(|name| keys.lock_and_queue(name)).collect();
-    run_script(router, &keys).await
+    match run_script(router, &keys).await {
+        // Without permission for ASKING, a migrating lock is omitted rather than failing the listing.
+        Err(error) if matches!(error.cause(), Cause::SlotMigrating(_)) => Ok(Vec::new()),
+        result => result,
+    }
 }
 
 async fn run_script(router: &Router, keys: &[String]) -> Result<Vec<String>> {
     let call = ScriptCall::new(&scripts::INSPECT, keys, &[]).via(Route::FollowFirstKey);
-    match router.eval_boxed(&call).await {
-        // Without permission for ASKING, a migrating lock is omitted rather than failing the listing.
-        Err(error) if matches!(error.cause(), Cause::SlotMigrating(_)) => Ok(Vec::new()),
-        result => Ok(result?.to_vec()),
-    }
+    Ok(router.eval_boxed(&call).await?.to_vec())
 }

@@ -6,9 +6,18 @@ use std::ptr;
 use super::voting::Members;
 use crate::protocol::{Backend, ClientId, LockInfo, Result, TicketInfo};
 
+/// How a member that has not replied counts towards a ticket's majority.
+pub enum MissingVote {
+    /// Lists only the tickets that certainly hold the lock.
+    Against,
+    /// Lists every ticket that may hold it.
+    InFavor,
+}
+
 /// Lists each lock with the holders that have a majority, and with the waiters of all members.
 pub async fn inspect<'a, F>(
     members: &'a Members,
+    missing: MissingVote,
     list: impl Fn(&'a dyn Backend) -> F,
 ) -> Result<Vec<LockInfo>>
 where
@@ -22,14 +31,15 @@ where
         .replies
         .sort_by_key(|it| members.all().iter().position(|member| ptr::eq(member, it.member)));
 
+    let min_votes = match missing {
+        MissingVote::Against => members.majority(),
+        MissingVote::InFavor => responses.replies.len() - members.fault_tolerance(),
+    };
     let mut locks = BTreeMap::<String, Vec<LockInfo>>::new();
     for view in responses.replies.into_iter().flat_map(|response| response.reply) {
         locks.entry(view.name.clone()).or_default().push(view);
     }
-    Ok(locks
-        .into_values()
-        .filter_map(|views| merge(views, members.majority()))
-        .collect())
+    Ok(locks.into_values().filter_map(|views| merge(views, min_votes)).collect())
 }
 
 /// Merges the views of one lock, which are in voting order. Returns `None` if it is not in use.
@@ -37,7 +47,7 @@ where
 /// No single queue need be complete. If the holder lacks the first member's vote, the oldest waiter
 /// gets that vote and queues at the next member, while the others queue behind its vote. So waiters
 /// with a vote come first, and then each member's queue.
-fn merge(views: Vec<LockInfo>, majority: usize) -> Option<LockInfo> {
+fn merge(views: Vec<LockInfo>, min_votes: usize) -> Option<LockInfo> {
     let mut earliest_vote = HashMap::new();
     for (index, view) in views.iter().enumerate() {
         for vote in &view.holders {
@@ -49,7 +59,7 @@ fn merge(views: Vec<LockInfo>, majority: usize) -> Option<LockInfo> {
         lock.waiters.extend(view.waiters);
         lock
     })?;
-    lock.holders = holders_from_votes(&mut lock.holders, majority);
+    lock.holders = holders_from_votes(&mut lock.holders, min_votes);
 
     let mut listed: HashSet<_> = lock.holders.iter().map(|it| it.ticket.clone()).collect();
     lock.waiters.retain(|waiter| listed.insert(waiter.ticket.clone()));
@@ -60,11 +70,11 @@ fn merge(views: Vec<LockInfo>, majority: usize) -> Option<LockInfo> {
 
 /// A ticket with a minority of votes is still waiting. A kept hold is listed regardless, because it
 /// blocks other clients even on one member, and has no client to release it.
-fn holders_from_votes(votes: &mut [TicketInfo], majority: usize) -> Vec<TicketInfo> {
+fn holders_from_votes(votes: &mut [TicketInfo], min_votes: usize) -> Vec<TicketInfo> {
     votes.sort_by(|a, b| a.ticket.cmp(&b.ticket));
     votes
         .chunk_by(|a, b| a.ticket == b.ticket)
-        .filter(|votes| votes.len() >= majority || ClientId::new(&votes[0].client).is_kept())
+        .filter(|votes| votes.len() >= min_votes || ClientId::new(&votes[0].client).is_kept())
         .map(|votes| votes[0].clone())
         .collect()
 }

@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc::unbounded_channel;
 
+use self::inspect::MissingVote;
 use self::member::Member;
 use self::voting::Members;
 use crate::clock::Clock;
@@ -120,17 +121,26 @@ impl Backend for Quorum {
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
-        inspect::inspect(&self.members, |backend| backend.inspect(pattern)).await
+        inspect::inspect(&self.members, MissingVote::Against, |backend| {
+            backend.inspect(pattern)
+        })
+        .await
     }
 
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
-        inspect::inspect(&self.members, |backend| backend.inspect_named(name)).await
+        inspect::inspect(&self.members, MissingVote::Against, |backend| {
+            backend.inspect_named(name)
+        })
+        .await
     }
 
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
-        inspect::inspect(&self.members, |backend| backend.inspect_holders(name)).await
+        inspect::inspect(&self.members, MissingVote::InFavor, |backend| {
+            backend.inspect_holders(name)
+        })
+        .await
     }
 
     async fn server_info(&self) -> Result<Vec<ServerInfo>> {

@@ -1,0 +1,73 @@
+//! Decisions that rest on a listing of the holders, while a server is missing from it.
+
+use lockwright::{Client, Owner};
+
+use super::{LEASE, partition, start_quorum};
+use crate::support::time::with_timeout;
+use crate::{Result, SECOND};
+
+async fn is_locked(client: &Client) -> Result<bool> {
+    Ok(client.lock("a").is_locked().await?)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn holder_with_one_visible_vote_counts() -> Result {
+    let (_servers, proxies, [holder, observer]) = start_quorum(LEASE).await?;
+    partition(&proxies[0][2]);
+    partition(&proxies[1][1]);
+    let guard = holder.lock("a").await?;
+    assert!(is_locked(&observer).await?);
+    assert_eq!(observer.inspect("a").await?, []);
+
+    guard.unlock().await?;
+    assert!(!is_locked(&observer).await?);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn sibling_waits_for_an_owner_with_one_visible_vote() -> Result {
+    let (_servers, proxies, [remote, lender]) = start_quorum(LEASE).await?;
+    partition(&proxies[0][2]);
+    let (lock, owner) = (lender.lock("a"), Owner::new());
+    lock.call(async |_| {
+        let remote_owner = owner.clone();
+        let reenter = async move { remote_owner.scope(remote.lock("a")).await };
+        let lend = lock.call(async |_| {
+            let guard = tokio::spawn(reenter).await??;
+            partition(&proxies[1][1]);
+            anyhow::Ok(guard)
+        });
+        let guard = owner.scope(lend).await?;
+        assert!(lock.try_lock_for(2 * SECOND).await?.is_none());
+
+        guard.unlock().await?;
+        Ok(with_timeout("the sibling", lock.lock()).await?.unlock().await?)
+    })
+    .await
+}
+
+/// With a server down, one vote keeps every client from a majority.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn stray_vote_counts_only_until_a_majority_lacks_it() -> Result {
+    let (servers, proxies, [observer]) = start_quorum(LEASE).await?;
+    // A plain client's hold is a vote on that server alone.
+    let stray = Client::connect(servers[0].url()).await?.lock("a").await?;
+    partition(&proxies[0][2]);
+    assert!(is_locked(&observer).await?);
+    assert!(observer.lock("a").try_lock().await?.is_none());
+
+    proxies[0][2].refuse(false);
+    with_timeout("a complete listing", async {
+        while is_locked(&observer).await? {}
+        anyhow::Ok(())
+    })
+    .await?;
+
+    partition(&proxies[0][2]);
+    stray.unlock().await?;
+    assert!(!is_locked(&observer).await?);
+    Ok(with_timeout("the lock", observer.lock("a").lock()).await?.unlock().await?)
+}
