@@ -68,7 +68,7 @@ pub enum LockError {
     },
     /// The lock was lost during [`call`](crate::Lock::call), so another holder may have run
     /// concurrently.
-    #[error("lock {lock:?} was lost because {reason} (check whether the work must be redone)")]
+    #[error("lock {} was lost because {reason} (check whether the work must be redone)", quote(.lock))]
     #[non_exhaustive]
     Interrupted {
         /// The lock's name.
@@ -88,7 +88,7 @@ pub enum TimeoutCause {
 impl TimeoutCause {
     fn describe(self, lock: &str) -> String {
         match self {
-            Self::Wait => format!("timed out waiting for lock {lock:?} (retry later)"),
+            Self::Wait => format!("timed out waiting for lock {} (retry later)", quote(lock)),
             Self::OwnLoad => format!(
                 "the load of {lock:?} was cancelled because it kept a writer waiting for too long \
                  (give the load a timeout, or raise the cache's lease)"
@@ -97,13 +97,18 @@ impl TimeoutCause {
     }
 }
 
+/// Quotes a name or a list of names for a message, and abbreviates an oversized one.
+pub(crate) fn quote(lock: &str) -> String {
+    match lock.len() {
+        0..=512 => format!("{lock:?}"),
+        _ => format!("{:?}…", lock.chars().take(32).collect::<String>()),
+    }
+}
+
 impl LockError {
-    /// Adds the lock's name to a message that lacks it. An oversized name or list is abbreviated.
+    /// Adds the lock's name to a message that lacks it.
     pub(crate) fn naming(mut self, lock: &str) -> Self {
-        let quoted = match lock.len() {
-            0..=512 => format!("{lock:?}"),
-            _ => format!("{:?}…", lock.chars().take(32).collect::<String>()),
-        };
+        let quoted = quote(lock);
         if let Self::Unavailable(message) | Self::Refused(message) = &mut self
             && !message.contains(&quoted)
         {

@@ -15,7 +15,7 @@ use super::validate;
 use crate::engine::{
     self, Acquire, Complete, GuardView, KeptName, LockTable, MAX_CONCURRENT_REQUESTS,
 };
-use crate::error::LockError;
+use crate::error::{LockError, quote};
 use crate::protocol::{Feature, Kind, TicketId, TicketTags};
 use crate::runtime::with_timers;
 
@@ -83,8 +83,8 @@ impl Guard {
         let share = |view: &GuardView| (view.kind.limit(), view.kind.permits(view.permits()));
         if !self.status().views().is_sorted_by(|left, right| share(left) == share(right)) {
             return Err(LockError::Refused(format!(
-                "cannot detach {:?}, which combines different kinds of lock (acquire and detach each)",
-                self.name()
+                "cannot detach {}, which combines different kinds of lock (acquire and detach each)",
+                quote(self.name())
             )));
         }
         let (view, token) = (self.parts[0].view().clone(), self.token());

@@ -4,7 +4,7 @@ use super::guard::Guard;
 use super::lock::Lock;
 use super::validate;
 use crate::engine::OwnedTicket;
-use crate::error::LockError;
+use crate::error::{LockError, quote};
 use crate::protocol::{Feature, Kind, LockInfo, Operation, Reply, Request, codec};
 
 impl Lock {
@@ -203,6 +203,7 @@ fn unexpected(reply: Reply) -> LockError {
 
 fn not_a_semaphore(method: &str, name: &str) -> LockError {
     LockError::Refused(format!(
-        "cannot call {method} on {name:?}: expected a lock from Client::semaphore"
+        "cannot call {method} on {}: expected a lock from Client::semaphore",
+        quote(name)
     ))
 }

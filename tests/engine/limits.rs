@@ -1,6 +1,8 @@
 //! Input past a documented limit is refused before any request is sent.
 
 use std::cell::Cell;
+use std::future::pending;
+use std::time::{Duration, UNIX_EPOCH};
 
 use lockwright::{Client, Lock, LockError, Owner};
 
@@ -78,4 +80,35 @@ async fn a_huge_name_is_refused_in_a_short_message() {
         assert!(refusal(lock).await.contains("4096 bytes or more"));
     }
     assert!(refusal(client.lock("a".repeat(513))).await.contains("513 bytes"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_abbreviate_a_long_list_of_names() -> Result {
+    let client = Client::connect("memory://").await?;
+    let limit = Duration::from_secs(1);
+    let all = client.lock_all((0..1000).map(|n| format!("product:{n}")));
+    let mixed = Lock::all([all.clone(), client.semaphore("pool", 2)]);
+    let hang = |_| pending::<std::result::Result<(), LockError>>();
+
+    let mut errors = vec![
+        all.clone().max_hold(limit).call(hang).await.unwrap_err(),
+        all.call_once(UNIX_EPOCH, hang).await.unwrap_err(),
+        mixed.await?.detach(limit).await.unwrap_err(),
+    ];
+    let mut guard = all.lock().await?;
+    errors.push(guard.release_permits(1).await.unwrap_err());
+    errors.push(all.timeout(limit).await.unwrap_err());
+    for error in errors {
+        let message = error.to_string();
+        assert!(
+            message.len() < 200,
+            "{} bytes: {message:.60}",
+            message.len()
+        );
+        assert!(message.contains("product:0"), "{message}");
+        if let LockError::TimedOut { lock, .. } | LockError::Interrupted { lock, .. } = error {
+            assert_eq!(lock, guard.name());
+        }
+    }
+    Ok(())
 }

@@ -13,7 +13,7 @@ use super::guard::Guard;
 use super::held::Held;
 use super::lock::Lock;
 use crate::engine::Session;
-use crate::error::{LockError, LossReason};
+use crate::error::{LockError, LossReason, quote};
 use crate::owner::Owner;
 use crate::protocol::Kind;
 use crate::runtime::with_timers;
@@ -165,7 +165,8 @@ impl Slot {
         );
         if !is_exclusive || lock.names().count() > 1 {
             return Err(LockError::Refused(format!(
-                "cannot run {name:?} once per slot: expected an exclusive lock on one name"
+                "cannot run {} once per slot: expected an exclusive lock on one name",
+                quote(&name)
             )));
         }
         let time = SlotTime::new(time).ok_or_else(|| {
