@@ -98,9 +98,9 @@ impl Watchdog {
 /// The holds that become due before the next pass are renewed together, when the first of them is due.
 ///
 /// While the client holds anything, each pass also probes the server, because the replacement of a
-/// dead one may grant the same locks to others. The renewals of a short volume lease serve as the
-/// probes of an idle cache. That is too rare with Sentinel or Cluster, where the manual allows a
-/// failover after 3 s.
+/// dead one may grant the same locks to others. An idle cache needs no probe, because it renews its
+/// volume lease every 2 s. With Sentinel or Cluster, a failover can take only 3 s, so the client
+/// probes there too.
 struct Pass {
     overdue: Vec<Arc<Ticket>>,
     entries: Vec<Arc<Ticket>>,

@@ -100,8 +100,8 @@ impl LoadScope {
 
     /// Sends heartbeats to the writers that wait for the load, and completes if it loses its first read lock.
     ///
-    /// This is part of the load's own future, so a load that is not polled or blocks its thread falls
-    /// unresponsive.
+    /// This is part of the load's own future, so a load that is not polled or blocks its thread sends
+    /// no heartbeats.
     fn watch<'a>(&'a self, source: LockSource<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let heartbeats = async {

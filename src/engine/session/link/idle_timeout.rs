@@ -38,7 +38,7 @@ impl Replies {
     pub async fn idle_timeout(
         &self,
         deadline: Instant,
-        is_connected: impl Fn() -> bool,
+        accepts_requests: impl Fn() -> bool,
     ) -> LockError {
         if let Some(delay) = (deadline - Instant::now()).checked_sub(LEAD_TIME) {
             sleep(delay).await;
@@ -47,7 +47,7 @@ impl Replies {
         while idle_checks < IDLE_CHECKS {
             let replies = self.0.load(Relaxed);
             sleep(CHECK_INTERVAL).await;
-            if self.0.load(Relaxed) != replies && is_connected() {
+            if self.0.load(Relaxed) != replies && accepts_requests() {
                 idle_checks = 0;
             } else {
                 idle_checks += 1;

@@ -97,12 +97,12 @@ impl Link {
         operation: Pin<&mut impl Future<Output = Result<T, LockError>>>,
     ) -> Result<T, LockError> {
         // On a cluster, the replies may all come from other shards.
-        let is_connected = || self.backend.accepts_requests_for(name);
+        let accepts_requests = || self.backend.accepts_requests_for(name);
         tokio::select! {
             biased;
             result = operation => result,
             // Boxed, and only if the operation has to wait, to keep every acquire's future small.
-            error = async { Box::pin(self.replies.idle_timeout(deadline, is_connected)).await } => Err(error),
+            error = async { Box::pin(self.replies.idle_timeout(deadline, accepts_requests)).await } => Err(error),
         }
     }
 

@@ -14,7 +14,7 @@ const TYPICAL: u64 = 4;
 /// A reply is too slow if a round trip takes at least this share of the wait that its caller gave up.
 const TOO_SLOW: f64 = 0.5;
 
-/// This many such replies prove nothing, since one batch can have them all.
+/// This many slow replies prove nothing, since one batch can have them all.
 const TOLERATED: u64 = 32;
 
 /// Covers the requests since the window was last idle.
