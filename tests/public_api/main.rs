@@ -28,6 +28,7 @@ mod v0_1_4;
 mod v0_1_5;
 #[cfg(feature = "postgres")]
 mod v0_1_6;
+mod value_types;
 
 use std::collections::HashSet;
 use std::error::Error;

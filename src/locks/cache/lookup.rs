@@ -44,7 +44,7 @@ impl<T> Core<T> {
                 Next::Load(key) => key,
             };
             let job = LoadJob::new(self.clone(), options, smallvec![key]);
-            job.run(load.map_ok(one_value), |_| None).await?.map(only_value)
+            job.run(load_one_value(load), |_| None).await?.map(only_value)
         })
         .await
     }
@@ -120,6 +120,14 @@ impl<T> Core<T> {
     {
         self.locks.session().tasks.runtime().spawn(run.in_current_span())
     }
+}
+
+/// Hides the type of `map_ok`, with which rustc cannot prove the caller's future `Send` if `T` has a
+/// lifetime. An `async` block would store the load twice.
+fn load_one_value<T, E>(
+    load: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<Values<T>, E>> {
+    load.map_ok(one_value)
 }
 
 fn one_value<T>(value: T) -> Values<T> {
