@@ -56,7 +56,7 @@ pub use local::claim::Claim;
 #[cfg(feature = "cli")]
 pub use multi::unify_tokens;
 pub use multi::{Complete, KeptName, MAX_CONCURRENT_REQUESTS, acquire_all, acquire_any, resume};
-pub use reentry::call_stack::{Call, CallKind, CallStack, PinnedStack};
+pub use reentry::call_stack::{Call, CallKind, CallStack, PinnedLocks, PinnedStack};
 pub use reentry::holder::TokenGroup;
 pub use reentry::load::{Awaited, Load};
 pub use reentry::part::{GuardPart, Release};

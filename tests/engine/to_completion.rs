@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockwright::{Client, Lock, LockError, Owner};
+use lockwright::{CallPath, Client, Lock, LockError, Owner};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::caches::{Counter, get_or, setup};
 use crate::harness::Backend;
-use crate::{Result, SECOND};
+use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]
 async fn write_that_loses_its_lock_invalidates_again() -> Result {
@@ -138,4 +138,52 @@ async fn guard_starts_no_work_once_its_client_is_closing() -> Result {
     let ((), written) = tokio::join!(biased; client.close(), write);
     assert_eq!((written, starts.get()), (Err(LockError::Closed), 0));
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_path_of_a_finished_write_does_not_enter_beside_a_nested_one() -> Result {
+    let client = Backend::memory().client().await;
+    let inner = client.lock("c").call_to_completion(|_| pending::<Result>());
+    let outer = client.lock("b").call_to_completion(async |_| {
+        assert!(timeout(SECOND, inner).await.is_err());
+        anyhow::Ok(CallPath::current())
+    });
+    let path = client.lock("a").call(|_| outer).await?;
+    for name in ["a", "b"] {
+        assert!(
+            path.clone().scope(client.lock(name).try_lock()).await?.is_none(),
+            "{name}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_that_a_write_passes_to_an_unpolled_waiter_is_released() -> Result {
+    for other_waits in [true, false] {
+        let [client, other] = Backend::memory().clients().await;
+        let guard = client.lock("a").await?;
+        let mut unpolled = Box::pin(client.lock("a").lock());
+        assert!(timeout(MILLI, &mut unpolled).await.is_err());
+        guard.call_to_completion(async |_| anyhow::Ok(())).await?;
+        let next = if other_waits {
+            other.lock("a").timeout(MILLI).await?
+        } else {
+            sleep(SECOND).await;
+            other.lock("a").try_lock().await?.expect("the lock is free")
+        };
+        assert!(timeout(SECOND, &mut unpolled).await.is_err());
+        let token = next.token();
+        next.unlock().await?;
+        assert!(unpolled.await?.token() > token);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn future_stores_its_work_once() {
+    let lock = Backend::memory().client().await.lock("a");
+    let data = [0u8; 16_384];
+    let write = lock.call_to_completion(move |_| ready(anyhow::Ok(data.len())));
+    assert!(size_of_val(&write) < data.len() + 2048);
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use smallvec::SmallVec;
 
-pub use pinned::PinnedStack;
+pub use pinned::{PinnedLocks, PinnedStack};
 
 use super::load::{Awaited, Load};
 use super::view::GuardView;
@@ -42,7 +42,7 @@ pub enum CallKind {
     Load(Arc<Load>),
     /// Work that `close` waits for. Its callees can acquire locks in the meantime.
     Uncancellable,
-    /// The top of a [`PinnedStack`], which keeps the locks of all its callers.
+    /// The top of a [`PinnedStack`], whose calls all count as returned once this one has.
     Pinned(Weak<pinned::Segment>),
 }
 
@@ -155,11 +155,19 @@ impl CallStack {
     }
 
     fn iter(&self) -> impl Iterator<Item = &Frame> {
-        iter::successors(self.0.as_deref(), |frame| frame.caller.0.as_deref())
+        iter::successors(self.0.as_deref(), |frame| frame.caller())
     }
 }
 
 impl Frame {
+    fn caller(&self) -> Option<&Self> {
+        match self.kind {
+            // Nested work may still keep the calls below, but only for its own callees.
+            CallKind::Pinned(_) if self.has_returned.load(SeqCst) => None,
+            _ => self.caller.0.as_deref(),
+        }
+    }
+
     fn load(&self) -> Option<&Load> {
         match &self.kind {
             CallKind::Load(load) => Some(load),

@@ -8,7 +8,7 @@ use std::pin::pin;
 use tokio::time::sleep;
 
 use super::RETRY_INTERVAL;
-use crate::engine::{GuardView, PinnedStack, Session, confirm_hold};
+use crate::engine::{GuardView, PinnedLocks, Session, confirm_hold};
 use crate::locks::guard::Guard;
 use crate::protocol::Kind;
 use crate::runtime::join_all;
@@ -17,7 +17,8 @@ use crate::runtime::join_all;
 #[derive(Clone, Copy, PartialEq)]
 pub enum OnOutage {
     Wait,
-    /// A write lock still waits, because its success promises that no cache has the old value.
+    /// Fails with [`Unreachable`]. A write lock still waits, because its success promises that no
+    /// cache has the old value.
     GiveUp,
 }
 
@@ -31,17 +32,21 @@ pub fn is_exclusive(view: &GuardView) -> bool {
 
 /// Lets only the holds that will be confirmed pass to the client's next task. For the others, the
 /// reply to the release is the only check for a loss.
-pub fn restrict_handoff(guard: &Guard, callers: &PinnedStack) {
+pub fn restrict_handoff(guard: &Guard, callers: &PinnedLocks) {
     // `keep_free` would retain a hold that may pass, even if no task waits for it.
     let would_be_retained = guard.entries[0].retains_holds();
-    let own = guard
-        .status()
-        .views()
-        .iter()
-        .filter(|it| would_be_retained || !is_exclusive(it));
-    for view in own.chain(callers.views()) {
-        view.pin_ticket();
+    for view in guard.status().views() {
+        if is_exclusive(view) && !would_be_retained {
+            view.ticket().require_prompt_successor();
+        } else {
+            forbid_handoff(view);
+        }
     }
+    callers.views().for_each(forbid_handoff);
+}
+
+pub fn forbid_handoff(view: &GuardView) {
+    view.pin_ticket();
 }
 
 /// Completes when each exclusive hold is confirmed or lost. [`Guard::is_held`] then tells which.

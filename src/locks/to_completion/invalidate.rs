@@ -20,8 +20,7 @@ use crate::runtime::join_all;
 pub fn invalidate(guard: &Guard, enclosing: &[GuardView], delays_close: UncancellableWork) {
     let names = guard.status().views().iter().zip(&guard.entries);
     let relocks = names.filter(|(view, _)| is_exclusive(view)).map(|(view, entry)| {
-        // A ticket of its own, because an inherited hold may have been lost too.
-        let lock = Lock::new(view.kind, [entry.clone()]).dedicated();
+        let lock = Lock::new(view.kind, [entry.clone()]);
         relock(
             lock,
             enclosing.iter().find(|it| it.name() == view.name()).cloned(),

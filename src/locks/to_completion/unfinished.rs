@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use crate::engine::{GuardView, LeaveToExpire, PinnedStack};
+use crate::engine::{GuardView, LeaveToExpire, PinnedLocks};
 use crate::locks::guard::{Guard, PerName};
 
 /// The locks that work relies on. This exists only until the work has finished.
 pub struct UnfinishedLocks {
     own: PerName<GuardView>,
-    callers: PinnedStack,
+    callers: PinnedLocks,
 }
 
 /// Leaves the locks to expire if it is dropped while it has them.
 struct ExpireOnDrop(Option<Arc<UnfinishedLocks>>);
 
 impl UnfinishedLocks {
-    pub fn new(guard: &Guard, callers: PinnedStack) -> Arc<Self> {
+    pub fn new(guard: &Guard, callers: PinnedLocks) -> Arc<Self> {
         let own = guard.status().views().into();
         Arc::new(Self { own, callers })
     }

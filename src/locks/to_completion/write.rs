@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tracing::Instrument;
 
-use super::confirm::{OnOutage, Unreachable, confirm_all, restrict_handoff};
+use super::confirm::{OnOutage, Unreachable, confirm_all, forbid_handoff, restrict_handoff};
 use super::invalidate::invalidate;
 use super::unfinished::UnfinishedLocks;
 use crate::engine::{CallKind, CallStack, GuardView, PinnedStack, Runner, UncancellableWork};
@@ -49,10 +49,10 @@ impl<Fut: Future> Write<Fut> {
     /// Calls `work` as a callee of `guard`, unless the client is closing or the lock is already lost.
     pub fn start(guard: Guard, work: impl FnOnce(Held) -> Fut) -> Result<Self, LockError> {
         let callers = CallStack::current().pin();
-        restrict_handoff(&guard, &callers);
+        restrict_handoff(&guard, callers.locks());
         let scope = Scope::new_as(guard, callers.stack(), CallKind::Uncancellable);
-        let unfinished = UnfinishedLocks::new(scope.guard(), callers.clone());
-        let lock = OwnLock::register(scope, &unfinished)?;
+        let unfinished = UnfinishedLocks::new(scope.guard(), callers.locks().clone());
+        let lock = OwnLock::new(scope, &unfinished)?;
         let work = lock.scope.start(work).ok_or_else(|| lock.interrupted())?;
         Ok(Self {
             work,
@@ -65,6 +65,7 @@ impl<Fut: Future> Write<Fut> {
     /// Runs the work to its end, and then the remaining steps. An error of the lock replaces its result.
     pub async fn run(self) -> Result<Fut::Output, LockError> {
         let work = self.work.instrument(self.lock.scope.guard().span.span());
+        // If the task is dropped here, the awaited work is dropped before the rest of `self`.
         let output = self.unfinished.protect(AssertUnwindSafe(work).catch_unwind()).await;
         let exit = if output.is_ok() {
             Exit::Returned
@@ -79,8 +80,8 @@ impl<Fut: Future> Write<Fut> {
 }
 
 impl OwnLock {
-    /// Makes `close` wait for the write.
-    fn register(scope: Scope, unfinished: &Arc<UnfinishedLocks>) -> Result<Box<Self>, LockError> {
+    /// Takes over the lock from the calling task. Fails if `close` would no longer wait for the write.
+    fn new(scope: Scope, unfinished: &Arc<UnfinishedLocks>) -> Result<Box<Self>, LockError> {
         let guard = scope.guard();
         let lifecycle = guard.session().shutdown.lifecycle();
         let locks = Arc::downgrade(unfinished);
@@ -143,6 +144,7 @@ impl OwnLock {
     /// Leaves the confirmation to the enclosing guards, which share the hold.
     fn invalidate_unless_confirmed_later(&self) {
         let guard = self.scope.guard();
+        guard.status().views().iter().for_each(forbid_handoff);
         let enclosing: &[_] = if guard.is_held() {
             &self.enclosing
         } else {

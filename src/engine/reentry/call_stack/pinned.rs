@@ -11,43 +11,65 @@ use crate::engine::reentry::part::GuardPart;
 use crate::engine::reentry::view::GuardView;
 
 /// Guards that keep all locks of a stack held, and a stack through them.
+pub struct PinnedStack {
+    /// The only call that nested work does not share. `None` if there are no others.
+    top: Option<Call>,
+    locks: PinnedLocks,
+}
+
+/// The part of a [`PinnedStack`] that lasts until all nested work has ended.
 #[derive(Clone, Default)]
-pub struct PinnedStack(Option<Arc<Segment>>);
+pub struct PinnedLocks(Option<Arc<Segment>>);
 
 /// The copies that one [`CallStack::pin`] has made.
 pub struct Segment {
     // Dropped first, so that no callee mistakes the end of a guard for a loss.
     calls: Vec<Call>,
     guards: Vec<GuardPart>,
-    outer: PinnedStack,
+    outer: PinnedLocks,
 }
 
 impl CallStack {
     /// Keeps every lock on this stack held. Guards that have ended are left out.
     pub fn pin(&self) -> PinnedStack {
-        let (mut frames, mut outer) = (Vec::new(), PinnedStack::default());
+        let (mut frames, mut outer) = (Vec::new(), PinnedLocks::default());
         for frame in self.iter() {
             let CallKind::Pinned(segment) = &frame.kind else {
                 frames.push(frame);
                 continue;
             };
-            let pinned = PinnedStack(segment.upgrade());
+            let pinned = PinnedLocks(frame.caller().and_then(|_| segment.upgrade()));
             if pinned.is_intact() {
                 outer = pinned;
                 break;
             }
         }
-        outer.extend(&frames)
+        let locks = outer.extend(&frames);
+        let top = |segment| locks.stack().call_as([], CallKind::Pinned(Arc::downgrade(segment)));
+        PinnedStack {
+            top: locks.0.as_ref().map(top),
+            locks,
+        }
     }
 }
 
 impl PinnedStack {
+    pub fn locks(&self) -> &PinnedLocks {
+        &self.locks
+    }
+
+    pub fn stack(&self) -> CallStack {
+        self.top.as_ref().map(Call::stack).unwrap_or_default()
+    }
+}
+
+impl PinnedLocks {
     pub fn views(&self) -> impl Iterator<Item = &GuardView> {
         let segments = iter::successors(self.0.as_deref(), |segment| segment.outer.0.as_deref());
         segments.flat_map(|segment| &segment.guards).map(GuardPart::view)
     }
 
-    pub fn stack(&self) -> CallStack {
+    fn stack(&self) -> CallStack {
         let top = self.0.as_ref().and_then(|segment| segment.calls.last());
         top.map(Call::stack).unwrap_or_default()
     }
@@ -71,18 +93,15 @@ impl PinnedStack {
             stack = call.stack();
             calls.push(call);
         }
-        Self(Some(Arc::new_cyclic(|segment| {
-            calls.push(stack.call_as([], CallKind::Pinned(segment.clone())));
-            Segment {
-                calls,
-                guards,
-                outer: self,
-            }
+        Self(Some(Arc::new(Segment {
+            calls,
+            guards,
+            outer: self,
         })))
     }
 }
 
-impl Drop for PinnedStack {
+impl Drop for PinnedLocks {
     /// Iterates, because work that outlives all its callers drops their segments too.
     fn drop(&mut self) {
         while let Some(mut segment) = self.0.take().and_then(Arc::into_inner) {

@@ -44,6 +44,7 @@ pub struct Lifecycle {
 
 /// Locks that `close` must not release, because the commit of their work may be on its way.
 pub trait LeaveToExpire: Send + Sync {
+    /// Runs under the mutex of the [`Lifecycle`], which precedes those of holders and tickets.
     fn leave_to_expire(&self);
 }
 
