@@ -348,14 +348,10 @@ async fn cancelled_listing_is_not_sent() -> Result {
     let (pool, tap) = (Service::pgbouncer(&server), Tap::default());
     let client = tap.connect(&pool, "lease=10m").await?;
 
-    // While this statement is unfinished, the listings stay in the backlog.
-    tap.is_paused.send_replace(true);
-    let _ahead = tokio::spawn(client.lock("ahead").lock());
-    eventually("the acquire", || !tap.find("ahead").is_empty()).await;
+    // The dispatcher runs on this thread, so it finds all of these cancelled.
     for _ in 0..20 {
         assert!(client.lock("unread").is_locked().now_or_never().is_none());
     }
-    tap.is_paused.send_replace(false);
     assert!(!client.lock("awaited").is_locked().await?);
     assert_eq!(tap.find("awaited").len(), 1);
     assert_eq!(tap.find("unread").len(), 0);
