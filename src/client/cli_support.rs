@@ -68,12 +68,13 @@ pub async fn find_lock(client: &Client, name: &str) -> Result<Option<LockInfo>, 
     Ok(lock.and_then(LockInfo::without_signals))
 }
 
-/// Like [`find_lock`], but may leave out the waiters, of which there can be thousands.
+/// Like [`find_lock`], but omits no holder, and may leave out the waiters, of which there can be
+/// thousands.
 pub async fn find_holders(client: &Client, name: &str) -> Result<Option<LockInfo>, LockError> {
     validate::pattern(name)?;
     let session = client.session();
     session.ensure_open()?;
-    let locks = session.with_retry(|backend| backend.inspect_holders(name)).await?;
+    let locks = session.with_retry(|backend| backend.inspect_possible_holders(name)).await?;
     Ok(locks.into_iter().next().and_then(LockInfo::without_signals))
 }
 

@@ -5,13 +5,14 @@ use super::lock::Lock;
 use super::validate;
 use crate::engine::OwnedTicket;
 use crate::error::{LockError, quote};
-use crate::protocol::{Feature, Kind, LockInfo, Operation, Reply, Request, codec};
+use crate::protocol::{BackendError, Feature, Kind, LockInfo, Operation, Reply, Request, codec};
 
 impl Lock {
     /// Returns whether any client holds one of this lock's names, in any mode.
     ///
     /// This is a snapshot for monitoring; only acquiring the lock reserves it. Cached reads and
-    /// holds that are kept, detached or retained by `keep_free` count as held.
+    /// holds that are kept, detached or retained by `keep_free` count as held. On Redlock, so does a
+    /// hold that could have a majority with the servers that do not reply.
     ///
     /// # Errors
     ///
@@ -138,7 +139,14 @@ impl Lock {
     }
 
     async fn held_locks(&self, name: &str) -> Result<Vec<LockInfo>, LockError> {
-        let mut locks = self.session().with_retry(|backend| backend.inspect_holders(name)).await?;
+        // A snapshot for monitoring does not wait for a slot migration.
+        let listing = self.session().with_retry(|backend| async move {
+            backend
+                .inspect_possible_holders(name)
+                .await
+                .or_else(BackendError::omit_migrating)
+        });
+        let mut locks = listing.await?;
         locks.retain(|lock| !lock.holders.is_empty());
         Ok(locks)
     }

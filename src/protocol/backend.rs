@@ -166,11 +166,14 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Like [`inspect_named`](Self::inspect_named), but may leave out the waiters, of which there can
     /// be thousands.
-    ///
-    /// Exclusion rests on this listing, so it must omit no holder. A backend that is in doubt lists
-    /// the ticket, or fails.
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.inspect_named(name).await
+    }
+
+    /// Like [`inspect_holders`](Self::inspect_holders), for a decision that rests on a holder's absence.
+    /// A backend that is in doubt lists the ticket or fails, instead of leaving it out.
+    async fn inspect_possible_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.inspect_holders(name).await
     }
 
     // ----- Fencing -----
@@ -256,6 +259,12 @@ impl dyn Backend {
     /// Returns the first result of [`inspect_named`](Backend::inspect_named).
     pub async fn inspect_one(&self, name: &str) -> Result<Option<LockInfo>> {
         Ok(self.inspect_named(name).await?.into_iter().next())
+    }
+
+    /// Returns the holders that [`inspect_possible_holders`](Backend::inspect_possible_holders) lists.
+    pub async fn possible_holders(&self, name: &str) -> Result<Vec<TicketInfo>> {
+        let locks = self.inspect_possible_holders(name).await?;
+        Ok(locks.into_iter().flat_map(|lock| lock.holders).collect())
     }
 
     /// Returns the holders that [`inspect_holders`](Backend::inspect_holders) lists.

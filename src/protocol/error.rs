@@ -102,6 +102,15 @@ impl BackendError {
         Self::permanent("the client is closed").with_cause(Cause::Closed)
     }
 
+    /// Turns the failure to list a migrating lock into an empty listing. Without permission for
+    /// `ASKING`, such a lock cannot be followed.
+    pub fn omit_migrating<T>(self) -> Result<Vec<T>> {
+        match self.cause() {
+            Cause::SlotMigrating(_) => Ok(Vec::new()),
+            _ => Err(self),
+        }
+    }
+
     pub fn cause(&self) -> &Cause {
         let (Self::Transient(failure) | Self::Permanent(failure)) = self;
         &failure.cause

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{join_all, try_join_all};
-use lockwright::{Client, ConnectError, Lock};
+use lockwright::{Client, ConnectError, Lock, Owner};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -292,27 +292,35 @@ async fn locks_survive_resharding_and_failover() -> Result {
     Ok(())
 }
 
-/// The same listing keeps siblings out of a lock that is lent to an owner.
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn migrating_lock_does_not_look_free_without_asking() -> Result {
+async fn lent_lock_admits_no_sibling_while_it_migrates_without_asking() -> Result {
     let cluster = Cluster::start(3, 0).await;
     let name = SlotName::new(&cluster, 0, "a");
     cluster.ok(1, "ACL SETUSER default -asking");
-    let client = Client::connect(cluster.url()).await?;
-    let lock = client.lock(&name.text);
-    let _guard = lock.lock().await?;
-    cluster.open_slot(name.slot, 0, 1);
-    let (port, key) = (
-        cluster.nodes[1].port(),
-        format!("lockwright:{{{}}}", name.text),
-    );
-    cluster.ok(0, &format!("MIGRATE 127.0.0.1 {port} {key} 0 5000"));
-    assert_eq!(client.inspect(&name.text).await?, []);
+    let connect = || Client::connect(cluster.url()).lease(300 * SECOND);
+    let (lender, remote, owner) = (connect().await?, connect().await?, Owner::new());
+    let (lock, remote_lock) = (lender.lock(&name.text), remote.lock(&name.text));
+    lock.call(async |_| {
+        let guard = owner.scope(lock.call(|_| remote_lock.lock())).await?;
+        // This returns once the lender has listed the holders for the first time.
+        assert!(lock.try_lock().await?.is_none());
 
-    let mut is_locked = Box::pin(lock.is_locked());
-    assert_eq!(timeout(500 * MILLI, &mut is_locked).await.ok(), None);
-    cluster.move_slot(name.slot, 0, 1);
-    assert!(is_locked.await?);
-    Ok(())
+        cluster.open_slot(name.slot, 0, 1);
+        let port = cluster.nodes[1].port();
+        cluster.ok(
+            0,
+            &format!(
+                "MIGRATE 127.0.0.1 {port} lockwright:{{{}}} 0 5000",
+                name.text
+            ),
+        );
+        assert!(timeout(2 * SECOND, lock.lock()).await.is_err());
+        assert!(lock.is_locked().await.is_ok(), "monitoring does not wait");
+
+        cluster.move_slot(name.slot, 0, 1);
+        guard.unlock().await?;
+        Ok(with_timeout("the sibling", lock.lock()).await?.unlock().await?)
+    })
+    .await
 }

@@ -3,7 +3,7 @@
 use super::keys::{Keys, escape_glob};
 use super::router::Router;
 use super::scripts::{self, Route, ScriptCall};
-use crate::protocol::{BackendError, Cause, LockInfo, Result, Selection, codec};
+use crate::protocol::{BackendError, LockInfo, Result, Selection, codec};
 use crate::runtime::try_join_all;
 
 /// Small enough that a batch delays lock requests by only a few milliseconds.
@@ -50,11 +50,7 @@ pub async fn inspect_holders(router: &Router, keys: &Keys, name: &str) -> Result
 
 async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<String>> {
     let keys: Vec<_> = names.iter().flat_map(|name| keys.lock_and_queue(name)).collect();
-    match run_script(router, &keys).await {
-        // Without permission for ASKING, a migrating lock is omitted rather than failing the listing.
-        Err(error) if matches!(error.cause(), Cause::SlotMigrating(_)) => Ok(Vec::new()),
-        result => result,
-    }
+    run_script(router, &keys).await.or_else(BackendError::omit_migrating)
 }
 
 async fn run_script(router: &Router, keys: &[String]) -> Result<Vec<String>> {

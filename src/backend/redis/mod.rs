@@ -357,6 +357,10 @@ impl Backend for RedisBackend {
     }
 
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.inspect_possible_holders(name).await.or_else(BackendError::omit_migrating)
+    }
+
+    async fn inspect_possible_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
         self.batcher.flush().await?;
         inspect::inspect_holders(&self.router, &self.keys, name).await

@@ -178,7 +178,7 @@ async fn repeat(session: Option<Arc<Session>>, lock: Arc<str>) -> Option<Arc<str
 async fn invalidate(session: &Arc<Session>, lock: &Arc<str>) -> Result<bool, LockError> {
     // This paces the write too, which must not keep a place in the window while it waits.
     let (backend, name) = (session.backend.clone(), lock.clone());
-    let listing = async move { backend.holders(&name).await };
+    let listing = async move { backend.possible_holders(&name).await };
     let mut readers = session.in_window(lock, Priority::Background, listing).await?;
     readers.retain(|holder| holder.is_read);
     if readers.is_empty() {

@@ -137,6 +137,14 @@ impl Backend for Quorum {
 
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
+        inspect::inspect(&self.members, MissingVote::Against, |backend| {
+            backend.inspect_holders(name)
+        })
+        .await
+    }
+
+    async fn inspect_possible_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.closer.signal().ensure_open()?;
         inspect::inspect(&self.members, MissingVote::InFavor, |backend| {
             backend.inspect_holders(name)
         })

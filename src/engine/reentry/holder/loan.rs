@@ -91,7 +91,8 @@ impl Holder {
         let Some((owner, _)) = self.inspect(|record| record.loan_demand(level)) else {
             return Ok(None);
         };
-        let holders = self.session.with_retry(|backend| backend.holders(&self.name)).await?;
+        let holders =
+            self.session.with_retry(|backend| backend.possible_holders(&self.name)).await?;
         Ok(holders
             .iter()
             .filter(|holder| holder.owner.as_ref() == Some(&owner))
