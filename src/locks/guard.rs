@@ -14,7 +14,7 @@ use super::status::{self, MultiStatus, Status};
 use crate::engine::{
     CachedRead, Call, CallStack, Claim, GuardPart, LockEntry, PollCheck, Release, Runner, Session,
 };
-use crate::error::{LockError, LossReason, Lost};
+use crate::error::{LockError, LossReason, Lost, quote};
 use crate::owner::Owner;
 use crate::protocol::{Feature, MAX_LEASE, Request};
 use crate::runtime::{join_all, with_timers};
@@ -308,8 +308,8 @@ impl Guard {
     pub async fn downgrade(&mut self) -> Result<(), LockError> {
         if self.parts.len() > 1 || !self.parts[0].view().kind.is_read_write() {
             return Err(LockError::Refused(format!(
-                "cannot downgrade {:?}: expected a guard from RwLock::write",
-                self.name()
+                "cannot downgrade {}: expected a guard from RwLock::write",
+                quote(self.name())
             )));
         }
         self.session().capabilities().require(Feature::RemoteReentry)?;

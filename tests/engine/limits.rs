@@ -96,6 +96,7 @@ async fn messages_abbreviate_a_long_list_of_names() -> Result {
         mixed.await?.detach(limit).await.unwrap_err(),
     ];
     let mut guard = all.lock().await?;
+    errors.push(guard.downgrade().await.unwrap_err());
     errors.push(guard.release_permits(1).await.unwrap_err());
     errors.push(all.timeout(limit).await.unwrap_err());
     for error in errors {
