@@ -61,13 +61,13 @@ async fn assert_outlives_its_caller(guard: Guard, nested: &Lock, observer: &Clie
 
 pub async fn work_of_any_guard_outlives_its_caller(backend: &Backend) -> Result {
     let [client, other] = backend.clients().await;
-    let (plain, shared) = (client.lock("a"), client.rw_lock("b"));
+    let (plain, shared, owner) = (client.lock("a"), client.rw_lock("b"), Owner::new());
     let guards = [
         plain.lock().boxed(),
         plain.try_lock().map(|attempt| Ok(attempt?.expect("the lock is free"))).boxed(),
         client.lock_all(["a", "c"]).lock().boxed(),
         client.lock_any(["a"]).lock().boxed(),
-        Owner::new().scope(plain.lock()).boxed(),
+        owner.scope(plain.lock()).boxed(),
         plain.call(|_| plain.lock()).boxed(),
         acquire_by_local_handoff(&plain).boxed(),
         backend.semaphore(&client, "pool", 2).lock().boxed(),

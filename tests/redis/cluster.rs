@@ -13,7 +13,7 @@ use crate::support::cluster::Cluster;
 use crate::support::resp::Reply;
 use crate::support::server::{Server, free_port};
 use crate::support::time::{eventually, with_timeout};
-use crate::{MILLI, Result};
+use crate::{MILLI, Result, SECOND};
 
 /// A lock name that hashes to a chosen node of a fresh three-node cluster.
 struct SlotName {
