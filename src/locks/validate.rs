@@ -25,6 +25,7 @@ pub fn too_many_names() -> String {
     format!("too many lock names: expected at most {MAX_NAMES}")
 }
 
+#[inline]
 pub fn current_owner() -> Result<(), LockError> {
     Owner::current().map_or(Ok(()), |owner| {
         size("owner", owner.as_str(), MAX_OWNER_BYTES)

@@ -335,6 +335,7 @@ impl Record {
 
     /// Wakes the waiters that can proceed, and returns the effects of the transitions so far, unless
     /// the record goes on without any.
+    #[inline]
     pub fn advance(&mut self, now: impl Fn() -> Instant) -> Option<Effects> {
         if self.gates.is_empty()
             && self.deadlines.is_empty()
