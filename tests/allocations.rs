@@ -93,13 +93,13 @@ fn many_tasks_that_drop_their_guards() {
 #[test]
 #[ignore = "needs Redis"]
 fn one_task_that_writes() {
-    assert_allocations(1, Ending::Write, [68.0, 68.0]);
+    assert_allocations(1, Ending::Write, [66.0, 52.0]);
 }
 
 #[test]
 #[ignore = "needs Redis"]
 fn many_tasks_that_write() {
-    assert_allocations(256, Ending::Write, [26.0, 30.0]);
+    assert_allocations(256, Ending::Write, [27.5, 31.5]);
 }
 
 /// Nests `depth` writes, which take turns among `names` locks.
