@@ -63,7 +63,7 @@ pub use reentry::part::{GuardPart, Release};
 pub use reentry::runner::{PollCheck, Runner};
 pub use reentry::view::GuardView;
 pub use session::link::handshake::handshake_in_background;
-pub use session::renewal::{confirm_hold, renew_entries};
+pub use session::renewal::{renew_entries, renew_one};
 pub use session::retry::RETRY_DELAY;
 pub use session::shutdown::exit::release_unused;
 pub use session::shutdown::lifecycle::{LeaveToExpire, UncancellableWork};

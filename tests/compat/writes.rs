@@ -1,6 +1,5 @@
-// Several tasks of each build contend with `call_to_completion`. Only the current build passes a
-// write's hold to its next task. Included by `rolling_upgrade.rs`, which defines `first_build` and
-// `second_build`.
+// Several tasks of each build contend with `call_to_completion`. Included by `rolling_upgrade.rs`,
+// which defines `first_build` and `second_build`.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};

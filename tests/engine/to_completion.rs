@@ -158,24 +158,22 @@ async fn call_path_of_a_finished_write_does_not_enter_beside_a_nested_one() -> R
     Ok(())
 }
 
+/// A client that only tries never queues, so local handoffs between writes would starve it.
 #[tokio::test(start_paused = true)]
-async fn hold_that_a_write_passes_to_an_unpolled_waiter_is_released() -> Result {
-    for other_waits in [true, false] {
-        let [client, other] = Backend::memory().clients().await;
-        let guard = client.lock("a").await?;
-        let mut unpolled = Box::pin(client.lock("a").lock());
-        assert!(timeout(MILLI, &mut unpolled).await.is_err());
+async fn write_frees_its_lock_although_a_task_of_its_client_waits() -> Result {
+    let [client, other] = Backend::memory().clients().await;
+    let kinds = |client: &Client| [client.lock("a"), client.rw_lock("b").write()];
+    for (own, foreign) in kinds(&client).into_iter().zip(kinds(&other)) {
+        let guard = own.lock().await?;
+        let mut waiter = Box::pin(own.lock());
+        assert!(timeout(MILLI, &mut waiter).await.is_err());
         guard.call_to_completion(async |_| anyhow::Ok(())).await?;
-        let next = if other_waits {
-            other.lock("a").timeout(MILLI).await?
-        } else {
-            sleep(SECOND).await;
-            other.lock("a").try_lock().await?.expect("the lock is free")
-        };
-        assert!(timeout(SECOND, &mut unpolled).await.is_err());
+
+        let next = foreign.try_lock().await?.expect("the lock is free");
+        assert!(timeout(SECOND, &mut waiter).await.is_err());
         let token = next.token();
         next.unlock().await?;
-        assert!(unpolled.await?.token() > token);
+        assert!(waiter.await?.token() > token);
     }
     Ok(())
 }

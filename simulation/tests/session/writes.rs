@@ -1,4 +1,4 @@
-//! The checks that `call_to_completion` keeps although its hold can pass to the next task.
+//! `call_to_completion` detects a loss, and lets other clients in, although a task of its client waits.
 
 use std::future::ready;
 
@@ -75,7 +75,7 @@ async fn another_client_gets_its_turn_between_local_writes() {
     let other = async {
         sleep(2 * MILLI).await;
         timeout(
-            20 * MILLI,
+            9 * MILLI,
             fleet.client().lock(Kind::Exclusive, "a").call(|_| work(MILLI)),
         )
         .await

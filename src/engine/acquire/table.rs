@@ -277,11 +277,6 @@ impl LockEntry {
         *self.shared_read.lock_unpoisoned() = Arc::downgrade(permit);
     }
 
-    /// Returns whether the client keeps a hold that no task wants.
-    pub fn retains_holds(&self) -> bool {
-        self.table.idle_policy == IdlePolicy::Retain
-    }
-
     /// Records a new holder and applies the idle policy.
     pub fn on_acquired(self: &Arc<Self>, claim: &Claim) {
         let ticket = claim.ticket();
@@ -289,7 +284,7 @@ impl LockEntry {
         if ticket.request.kind == Kind::Write {
             self.session().waiting.observer.on_write_granted(self.session(), &self.name);
         }
-        if self.retains_holds() && claim.hold().is_first_use() {
+        if self.table.idle_policy == IdlePolicy::Retain && claim.hold().is_first_use() {
             match claim {
                 Claim::Turn(turn) => self.retain(ticket, turn.queue().join()),
                 Claim::Permit(permit) if ticket.request.kind == Kind::Read => {

@@ -120,7 +120,7 @@ impl Pass {
             must_probe: false,
         };
         session.registry.visit_active(session.backend.clock()() + period, |ticket| {
-            if ticket.is_overdue() || ticket.end_if_successor_is_late() {
+            if ticket.is_overdue() {
                 return pass.overdue.push(ticket.clone());
             }
             if ticket.is_in_use() {

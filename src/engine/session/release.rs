@@ -107,10 +107,9 @@ pub fn release(session: &Arc<Session>, ticket: &Arc<Ticket>) -> PendingRelease {
     PendingRelease(outcome.map_or(Progress::Running(attempts), Progress::Done))
 }
 
-/// Releases a hold in the background, if it has a waiter and is a cache's, or one that a write has
-/// passed to a task that has not taken it.
+/// Releases a hold in the background, if it is a cache's and has a waiter.
 pub fn yield_to_waiter(session: &Arc<Session>, ticket: &Arc<Ticket>) {
-    if ticket.must_yield() || (ticket.is_contended() && ticket.end_if_successor_is_late()) {
+    if ticket.must_yield() {
         release(session, ticket);
     }
 }

@@ -205,12 +205,6 @@ pub async fn renew_one(
     renew_unpinned(session, ticket, floor).await
 }
 
-/// Asks the backend whether a hold still exists. Like the watchdog's renewal, this changes nothing
-/// that a local successor would miss, so it needs no pin.
-pub async fn confirm_hold(session: &Session, ticket: &Ticket) -> Result<()> {
-    renew_unpinned(session, ticket, None).await.map(drop)
-}
-
 /// Like [`renew_one`], for the `OwnedTicket` itself.
 pub(in crate::engine) async fn renew_unpinned(
     session: &Session,

@@ -8,7 +8,7 @@ use std::pin::pin;
 use tokio::time::sleep;
 
 use super::RETRY_INTERVAL;
-use crate::engine::{GuardView, PinnedLocks, Session, confirm_hold};
+use crate::engine::{GuardView, Session, renew_one};
 use crate::locks::guard::Guard;
 use crate::protocol::Kind;
 use crate::runtime::join_all;
@@ -28,25 +28,6 @@ pub struct Unreachable;
 /// Returns whether this lock is confirmed after the work. Permits and read locks are not.
 pub fn is_exclusive(view: &GuardView) -> bool {
     matches!(view.kind, Kind::Write | Kind::Exclusive | Kind::Fair)
-}
-
-/// Lets only the holds that will be confirmed pass to the client's next task. For the others, the
-/// reply to the release is the only check for a loss.
-pub fn restrict_handoff(guard: &Guard, callers: &PinnedLocks) {
-    // `keep_free` would retain a hold that may pass, even if no task waits for it.
-    let would_be_retained = guard.entries[0].retains_holds();
-    for view in guard.status().views() {
-        if is_exclusive(view) && !would_be_retained {
-            view.ticket().require_prompt_successor();
-        } else {
-            forbid_handoff(view);
-        }
-    }
-    callers.views().for_each(forbid_handoff);
-}
-
-pub fn forbid_handoff(view: &GuardView) {
-    view.pin_ticket();
 }
 
 /// Completes when each exclusive hold is confirmed or lost. [`Guard::is_held`] then tells which.
@@ -76,7 +57,7 @@ async fn confirm_if_exclusive(
 
 /// Completes when the backend has confirmed the hold, or it is lost.
 pub async fn confirm(session: &Session, view: &GuardView) {
-    while view.is_held() && confirm_hold(session, &view.ticket()).await.is_err() {
+    while view.is_held() && renew_one(session, &view.pin_ticket(), None).await.is_err() {
         sleep(RETRY_INTERVAL).await;
     }
 }

@@ -7,10 +7,12 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tracing::Instrument;
 
-use super::confirm::{OnOutage, Unreachable, confirm_all, forbid_handoff, restrict_handoff};
+use super::confirm::{OnOutage, Unreachable, confirm_all};
 use super::invalidate::invalidate;
 use super::unfinished::UnfinishedLocks;
-use crate::engine::{CallKind, CallStack, GuardView, PinnedStack, Runner, UncancellableWork};
+use crate::engine::{
+    CallKind, CallStack, GuardView, PinnedLocks, PinnedStack, Runner, UncancellableWork,
+};
 use crate::error::LockError;
 use crate::locks::call::flatten;
 use crate::locks::guard::Guard;
@@ -49,7 +51,7 @@ impl<Fut: Future> Write<Fut> {
     /// Calls `work` as a callee of `guard`, unless the client is closing or the lock is already lost.
     pub fn start(guard: Guard, work: impl FnOnce(Held) -> Fut) -> Result<Self, LockError> {
         let callers = CallStack::current().pin();
-        restrict_handoff(&guard, callers.locks());
+        forbid_handoff(&guard, callers.locks());
         let scope = Scope::new_as(guard, callers.stack(), CallKind::Uncancellable);
         let unfinished = UnfinishedLocks::new(scope.guard(), callers.locks().clone());
         let lock = OwnLock::new(scope, &unfinished)?;
@@ -76,6 +78,16 @@ impl<Fut: Future> Write<Fut> {
         drop(self.callers);
         let result = output.unwrap_or_else(|payload| panic::resume_unwind(payload));
         ended.map(|()| result)
+    }
+}
+
+/// Makes each lock of a write go back to the backend, instead of to the client's next task.
+///
+/// For a hold that is not confirmed, the reply to the release is the only check for a loss. Passing a
+/// confirmed hold on would be safe, but a backlog of writes would then starve a client that only tries.
+fn forbid_handoff(guard: &Guard, callers: &PinnedLocks) {
+    for view in guard.status().views().iter().chain(callers.views()) {
+        view.pin_ticket();
     }
 }
 
@@ -121,7 +133,7 @@ impl OwnLock {
         })
     }
 
-    /// Releases the lock, passes it to the next task, or keeps it if the work has asked for that.
+    /// Releases the lock, or keeps it if the work has asked for that.
     async fn release(&mut self, exit: Exit) -> Result<(), LockError> {
         let name = self.scope.guard().shared_name();
         let requested_keep = self.scope.close();
@@ -144,7 +156,6 @@ impl OwnLock {
     /// Leaves the confirmation to the enclosing guards, which share the hold.
     fn invalidate_unless_confirmed_later(&self) {
         let guard = self.scope.guard();
-        guard.status().views().iter().for_each(forbid_handoff);
         let enclosing: &[_] = if guard.is_held() {
             &self.enclosing
         } else {

@@ -8,7 +8,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 /// A part of each branch's message.
-const BRANCHES: [&str; 18] = [
+const BRANCHES: [&str; 17] = [
     "reusing a lapsed entry",
     "a load continues under new read locks",
     "sharing an absence",
@@ -26,7 +26,6 @@ const BRANCHES: [&str; 18] = [
     "a release backs off",
     "allows for uneven delay",
     "a waiter backs off",
-    "a write has passed its hold to the next",
 ];
 
 #[derive(Default)]

@@ -275,9 +275,6 @@ impl Attempt {
 
         let mut callee = caller.clone();
         callee.is_uncancellable |= style.is_uncancellable();
-        if style.is_uncancellable() {
-            caller.world.observer().on_write(targets[0], token);
-        }
         let (is_held, mut indices) = (Arc::new(is_held), Vec::new());
         for &target in targets {
             callee.locks.push(EnclosingLock {

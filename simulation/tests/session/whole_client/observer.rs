@@ -75,8 +75,6 @@ pub struct Row {
     pub loads: Activity,
     /// When a slow load was last cancelled.
     pub cancelled_at: Option<Instant>,
-    /// The token of the latest `call_to_completion` on an exclusive or write lock.
-    write_token: Option<i64>,
 }
 
 #[derive(Clone, Copy)]
@@ -163,15 +161,6 @@ impl Observer {
 
     pub fn row(&mut self, name: &'static str) -> &mut Row {
         self.rows.entry(name).or_default()
-    }
-
-    /// Logs a write's local handoff for the coverage. Only that issues the very next token.
-    pub fn on_write(&mut self, target: Target, token: i64) {
-        if matches!(target.kind, Kind::Exclusive | Kind::Write)
-            && self.row(target.name).write_token.replace(token) == Some(token - 1)
-        {
-            tracing::debug!("a write has passed its hold to the next");
-        }
     }
 
     /// Returns the section's index. Its guard must be held.

@@ -30,7 +30,6 @@
 //! |---|---|---|---|
 //! | `phase` | Acquirer | On a reply: `on_queued`, `on_granted` | `Ended` is final |
 //! | | Events | `on_handoff`; `mark_unconfirmed` expires an idle hold | |
-//! | | Events, the watchdog | `end_if_successor_is_late` | |
 //! | | Renewer | On its reply: `on_renewed`, `on_not_held` | |
 //! | | Any release or shutdown, or the `OwnedTicket` when it is kept or disowned | `end`, `abandon`, `begin_keep` | |
 //! | `user` | Acquirer | `begin_use`, also for a spare permit | A waiting ticket gains none |
@@ -40,8 +39,6 @@
 //! | `wanted_at` | The same | As above, but not on a disconnect, and not while the ticket is queued | Implies `is_contended`. Only `on_queued` clears it, if the ticket is then waiting |
 //! | `was_queued` | Acquirer | `on_queued` | Never cleared |
 //! | `is_pinned` | Any guard of the hold | Before a request on its behalf: `pin` | Never cleared |
-//! | `needs_prompt_successor` | User | `require_prompt_successor`, for a write | |
-//! | | Acquirer | `begin_use` clears it, even if that fails | |
 //! | `recheck_requested_at` | Events | `on_recheck`, a handoff that is too short, or `on_contended` while relaxed | |
 //! | | Acquirer | `on_queued` clears it, if that request was sent afterwards | |
 //! | `unconfirmed_at` | Events | `mark_unconfirmed`, after a reconnect or revocation. `on_disconnected`, for a cache's hold | Never cleared |
@@ -123,7 +120,6 @@ impl Ticket {
                 wanted_at: None,
                 was_queued: false,
                 is_pinned: false,
-                needs_prompt_successor: false,
                 user: None,
                 deadline: None,
                 recheck_requested_at: None,

@@ -8,9 +8,9 @@ use super::Ticket;
 /// A ticket that is excluded from local handoff and further sharing, so the backend picks the next
 /// holder.
 ///
-/// Every request on a guard's behalf, other than a confirmation or its release, takes this type. Such
-/// a request can create a second hold, start a fenced transaction or raise the token, and a local
-/// successor would neither wait for the first two nor exceed the third.
+/// Every request on a guard's behalf, other than its release, takes this type. Such a request can
+/// create a second hold, start a fenced transaction or raise the token, and a local successor would
+/// neither wait for the first two nor exceed the third.
 #[derive(Clone)]
 pub struct PinnedTicket(Arc<Ticket>);
 

@@ -20,8 +20,6 @@ pub struct TicketState {
     pub was_queued: bool,
     /// The hold must not pass to another task.
     pub is_pinned: bool,
-    /// The hold must not stay idle once its current user has passed it on.
-    pub needs_prompt_successor: bool,
     /// The task that is using the hold. `None` while the hold is idle.
     pub user: Option<User>,
     /// When the hold ends regardless of renewals.

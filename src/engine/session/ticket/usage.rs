@@ -13,7 +13,6 @@ impl Ticket {
     /// not been confirmed recently.
     pub fn begin_use(&self) -> Option<i64> {
         self.modify(|state| {
-            state.needs_prompt_successor = false;
             let token = state.lease()?.grant.token;
             let now = self.now();
             let is_usable = state.is_recently_confirmed(now)
@@ -60,23 +59,6 @@ impl Ticket {
         self.update_silently(|state, _| {
             state.user = Some(User::Background);
             !state.is_contended
-        })
-    }
-
-    /// Keeps the hold from waiting for a next task that is no longer polled.
-    pub fn require_prompt_successor(&self) {
-        self.modify(|state| state.needs_prompt_successor = state.user.is_some());
-    }
-
-    /// Ends a hold that needs a prompt successor and is still idle. If this returns `true`, the caller
-    /// must release it. A successor that is merely slow then sends a request of its own.
-    pub fn end_if_successor_is_late(&self) -> bool {
-        self.modify(|state| {
-            let is_late = state.needs_prompt_successor && state.user.is_none() && !state.is_ended();
-            if is_late {
-                state.phase = Phase::Ended;
-            }
-            is_late
         })
     }
 
