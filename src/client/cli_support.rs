@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use super::{Client, Connect};
 use crate::error::{ConnectError, LockError};
 use crate::locks::{Guard, validate};
+use crate::owner::Owner;
 use crate::protocol::volume::CoveredHold;
 use crate::protocol::{LockInfo, Operation, Reply, TicketId, TicketInfo};
 
@@ -68,14 +69,22 @@ pub async fn find_lock(client: &Client, name: &str) -> Result<Option<LockInfo>, 
     Ok(lock.and_then(LockInfo::without_signals))
 }
 
-/// Like [`find_lock`], but omits no holder, and may leave out the waiters, of which there can be
-/// thousands.
+/// Like [`find_lock`], but may leave out the waiters, of which there can be thousands.
 pub async fn find_holders(client: &Client, name: &str) -> Result<Option<LockInfo>, LockError> {
     validate::pattern(name)?;
     let session = client.session();
     session.ensure_open()?;
-    let locks = session.with_retry(|backend| backend.inspect_possible_holders(name)).await?;
+    let locks = session.with_retry(|backend| backend.inspect_holders(name)).await?;
     Ok(locks.into_iter().next().and_then(LockInfo::without_signals))
+}
+
+/// Returns every owner that may hold the lock. Unlike a listing, this waits rather than omit one.
+pub async fn possible_owners(client: &Client, name: &str) -> Result<Vec<Owner>, LockError> {
+    validate::pattern(name)?;
+    let session = client.session();
+    session.ensure_open()?;
+    let holders = session.with_retry(|backend| backend.possible_holders(name)).await?;
+    Ok(holders.into_iter().filter_map(|holder| holder.owner).collect())
 }
 
 pub fn slot_record(client: &Client, job: &str) -> SlotRecord {

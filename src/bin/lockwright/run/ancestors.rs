@@ -81,11 +81,9 @@ impl Ancestors {
         if self.owners.is_empty() {
             return Ok(self.own.clone());
         }
-        let lock = cli_support::find_holders(client, name).await?;
-        Ok(lock
+        Ok(cli_support::possible_owners(client, name)
+            .await?
             .into_iter()
-            .flat_map(|lock| lock.holders)
-            .filter_map(|holder| holder.owner)
             .find(|owner| self.owners.contains(owner))
             .unwrap_or_else(|| self.own.clone()))
     }
