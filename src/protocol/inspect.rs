@@ -32,8 +32,9 @@ pub struct TicketInfo {
     pub ticket: String,
     /// The client's name and a random suffix. Ends in `/kept` for a hold left by `keep_for`.
     pub client: String,
-    /// The ID of the tokio task that created the ticket. After a local handoff, a different task of
-    /// the same client holds the lock. `None` if the ticket has a label.
+    /// The ID of the tokio task that created the ticket, or that called the enclosing
+    /// `call_to_completion`. After a local handoff, a different task of the same client holds the
+    /// lock. `None` if the ticket has a label.
     pub task: Option<u64>,
     /// The text given to [`Lock::label`](crate::Lock::label). It can contain any character, so
     /// escape it for display.
