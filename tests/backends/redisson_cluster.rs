@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
+use tokio::time::sleep;
 
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::support::cluster::Cluster;
 use crate::support::progress::Progress;
-use crate::support::time::{eventually, with_timeout};
+use crate::support::time::{eventually, with_timeout, with_timeout_after};
 use crate::{MILLI, Result};
 
 /// In a new cluster of three, the first node stores every name with this hash tag.
@@ -27,6 +29,29 @@ fn has_channels(cluster: &Cluster, node: usize, count: usize) -> bool {
     channels(cluster, node, "CHANNELS").len() == count
         && (!cluster.has_shard_channels()
             || channels(cluster, node, "SHARDCHANNELS").len() == count)
+}
+
+/// Waits until `count` waiters have subscribed on a node to which they have no second connection yet.
+///
+/// If that connection takes over a second to open, each waiter subscribes to its shard channel at its
+/// next request. The oldest, whom Java would wake, sends that soon, and the others within 30 s.
+async fn wait_for_subscriptions(cluster: &Cluster, node: usize, count: usize) {
+    let ordinary = || channels(cluster, node, "CHANNELS").len() == count;
+    eventually("the subscriptions", ordinary).await;
+    eventually("the first shard subscription", || {
+        !cluster.has_shard_channels() || !channels(cluster, node, "SHARDCHANNELS").is_empty()
+    })
+    .await;
+    with_timeout_after(
+        "the other shard subscriptions",
+        Duration::from_secs(30),
+        async {
+            while !has_channels(cluster, node, count) {
+                sleep(5 * MILLI).await;
+            }
+        },
+    )
+    .await;
 }
 
 async fn connect(cluster: &Cluster) -> Result<Client> {
@@ -84,15 +109,16 @@ async fn subscriptions_follow_a_slot_and_end_with_the_wait() -> Result {
         waiters.push(tokio::spawn(client.fair_lock(TAG).lock()));
         wait_for_waiters(&holder, TAG, count).await;
     }
-    eventually("the subscriptions", || has_channels(&cluster, 0, WAITERS)).await;
+    wait_for_subscriptions(&cluster, 0, WAITERS).await;
 
     cluster.move_slot(cluster.slot_of(TAG), 0, 1);
-    eventually("the subscriptions to move", || {
-        has_channels(&cluster, 1, WAITERS) && has_channels(&cluster, 0, 0)
+    wait_for_subscriptions(&cluster, 1, WAITERS).await;
+    eventually("the old subscriptions to end", || {
+        has_channels(&cluster, 0, 0)
     })
     .await;
     cluster.ok(1, "CLIENT KILL TYPE pubsub");
-    eventually("new subscriptions", || has_channels(&cluster, 1, WAITERS)).await;
+    wait_for_subscriptions(&cluster, 1, WAITERS).await;
     for connection in cluster.nodes[1].clients() {
         if connection.get("ssub").is_some_and(|count| count != "0") {
             cluster.ok(1, &format!("CLIENT KILL ID {}", connection["id"]));
@@ -125,7 +151,7 @@ async fn contended_locks_stay_exclusive_while_their_slot_moves() -> Result {
         for _ in 0..10 {
             let guard = lock.lock().await?;
             let section = sections[index].try_lock().expect("one holder");
-            tokio::time::sleep(MILLI).await;
+            sleep(MILLI).await;
             drop(section);
             guard.unlock().await?;
             progress.advance();
