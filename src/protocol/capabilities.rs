@@ -49,6 +49,8 @@ pub struct Capabilities {
     pub features: &'static [Feature],
     /// The most requests that one `Backend::renew_batch` call accepts.
     pub renewal_batch_size: usize,
+    /// An acquire takes several steps, so a later renewal can find the ticket not yet granted.
+    pub renewal_can_overtake_acquire: bool,
     pub ticket_alphabet: TicketAlphabet,
 
     /// Waiters must poll, because the backend sends no handoff events.
@@ -77,6 +79,7 @@ impl Capabilities {
             name,
             features,
             renewal_batch_size: 1,
+            renewal_can_overtake_acquire: false,
             ticket_alphabet: TicketAlphabet::Base64,
             needs_polling: false,
             prefers_relaxed_rechecks: false,

@@ -2,6 +2,7 @@
 
 mod holders;
 mod listing;
+mod revocation;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -162,11 +163,12 @@ async fn tolerates_two_of_five_servers_failing() -> Result {
             if end < expiry {
                 sections.lock().unwrap().push((start..end, guard.token()));
             }
-            let is_expired = guard.loss_reason() == Some(LossReason::Expired);
-            let is_released = guard.unlock().await.is_ok();
+            let loss = guard.loss_reason();
+            let released = guard.unlock().await;
+            let left = expiry - Instant::now();
             assert!(
-                is_released || is_expired || Instant::now() >= expiry,
-                "lost early"
+                released.is_ok() || loss == Some(LossReason::Expired) || left.is_zero(),
+                "lost {left:?} early: {loss:?}, {released:?}"
             );
         }
         anyhow::Ok(())

@@ -44,7 +44,10 @@ const FEATURES: &[Feature] = &[
     Feature::ContentionEvents,
 ];
 
-const CAPABILITIES: Capabilities = Capabilities::new("Redlock", FEATURES);
+const CAPABILITIES: Capabilities = Capabilities {
+    renewal_can_overtake_acquire: true,
+    ..Capabilities::new("Redlock", FEATURES)
+};
 
 pub struct Quorum {
     members: Members,

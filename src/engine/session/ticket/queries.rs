@@ -125,6 +125,14 @@ impl Ticket {
         state.user.filter(|_| state.is_held(self.now()))
     }
 
+    /// Returns whether the ticket's current grant arrived after `time`.
+    pub fn was_granted_after(&self, time: Instant) -> bool {
+        self.state
+            .lock_unpoisoned()
+            .lease()
+            .is_some_and(|lease| lease.acquired_at > time)
+    }
+
     pub fn is_contended(&self) -> bool {
         self.state.lock_unpoisoned().is_contended
     }
