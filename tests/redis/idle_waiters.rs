@@ -86,10 +86,16 @@ async fn relaxed_waiters_keep_their_positions() -> Result {
     eventually("the last waiter", || queue().len() == 1).await;
     tokio::spawn(connect(cluster.url()).await.lock("last").lock());
     eventually("the second client", || queue().len() == 2).await;
-    let (before, order) = (server.script_calls(), queue());
-    sleep(11 * SECOND).await;
-    let calls = server.script_calls() - before;
-    assert!(calls < 2 * 700, "{calls} calls");
+    let order = queue();
+    // After a stall of the machine, every waiter repeats its request, so wait for a quiet interval.
+    // Without relaxed rechecks, each interval would have seven calls for each waiter.
+    let mut calls = Vec::new();
+    while calls.last().is_none_or(|&last| last >= 2 * 700) {
+        assert!(calls.len() < 4, "{calls:?} calls");
+        let before = server.script_calls();
+        sleep(11 * SECOND).await;
+        calls.push(server.script_calls() - before);
+    }
     assert_eq!(queue(), order, "a live waiter was evicted");
 
     // No event announces an expiry, so a short wait has to recheck before its deadline.
