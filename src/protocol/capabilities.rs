@@ -49,8 +49,9 @@ pub struct Capabilities {
     pub features: &'static [Feature],
     /// The most requests that one `Backend::renew_batch` call accepts.
     pub renewal_batch_size: usize,
-    /// An acquire takes several steps, so a later renewal can find the ticket not yet granted.
-    pub renewal_can_overtake_acquire: bool,
+    /// An acquire collects its grant in several steps. A later renewal can therefore find the ticket
+    /// not yet granted, and a waiter can have part of a grant.
+    pub acquires_in_steps: bool,
     pub ticket_alphabet: TicketAlphabet,
 
     /// Waiters must poll, because the backend sends no handoff events.
@@ -79,7 +80,7 @@ impl Capabilities {
             name,
             features,
             renewal_batch_size: 1,
-            renewal_can_overtake_acquire: false,
+            acquires_in_steps: false,
             ticket_alphabet: TicketAlphabet::Base64,
             needs_polling: false,
             prefers_relaxed_rechecks: false,

@@ -163,9 +163,7 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
             yield_to_waiter(session, ticket);
         }
         // The reply may describe the time before the grant, so only another renewal can tell.
-        _ if session.capabilities().renewal_can_overtake_acquire
-            && ticket.was_granted_after(sent_at) =>
-        {
+        _ if session.capabilities().acquires_in_steps && ticket.was_granted_after(sent_at) => {
             session.tasks.spawn(renew(session.clone(), vec![ticket.clone()]));
         }
         _ => ticket.on_not_held(sent_at),

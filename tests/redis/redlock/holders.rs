@@ -3,6 +3,7 @@
 use lockwright::{Client, Owner};
 
 use super::{LEASE, partition, start_quorum};
+use crate::support::proxy::Fault;
 use crate::support::time::with_timeout;
 use crate::{Result, SECOND};
 
@@ -46,6 +47,38 @@ async fn sibling_waits_for_an_owner_with_one_visible_vote() -> Result {
         Ok(with_timeout("the sibling", lock.lock()).await?.unlock().await?)
     })
     .await
+}
+
+/// The waiter refreshes its one vote until the lender leaves, and the lender waits for its sibling.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn reentry_that_races_with_a_recall_does_not_deadlock() -> Result {
+    let (servers, proxies, [remote, lender]) = start_quorum(LEASE).await?;
+    proxies.iter().for_each(|proxies| partition(&proxies[2]));
+    let first_server = Client::connect(servers[0].url()).await?;
+    let (lock, owner) = (lender.lock("a"), Owner::new());
+    let call = lock.call(async |_| {
+        let remote_owner = owner.clone();
+        let reenter =
+            async move { anyhow::Ok(remote_owner.scope(remote.lock("a")).await?.unlock().await?) };
+        let lend = lock.call(async |_| {
+            proxies[0][1].inject("enter", Fault::Drop, usize::MAX);
+            let waiter = tokio::spawn(reenter);
+            // The lender's hold, the loan, and the waiter's vote.
+            while first_server.inspect("a").await?[0].holders.len() < 3 {}
+            anyhow::Ok(waiter)
+        });
+        let waiter = owner.scope(lend).await?;
+        // The recall begins while the second server is out of the waiter's reach.
+        drop(lock.try_lock_for(SECOND).await?);
+        proxies[0][1].clear_faults();
+        proxies[0][1].heal();
+
+        lock.lock().await?.unlock().await?;
+        anyhow::Ok(waiter)
+    });
+    let waiter = with_timeout("the sibling", call).await?;
+    with_timeout("the owner", waiter).await?
 }
 
 /// With a server down, one vote keeps every client from a majority.

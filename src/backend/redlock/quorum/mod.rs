@@ -45,7 +45,7 @@ const FEATURES: &[Feature] = &[
 ];
 
 const CAPABILITIES: Capabilities = Capabilities {
-    renewal_can_overtake_acquire: true,
+    acquires_in_steps: true,
     ..Capabilities::new("Redlock", FEATURES)
 };
 

@@ -93,7 +93,7 @@ impl Holder {
         };
         let holders =
             self.session.with_retry(|backend| backend.possible_holders(&self.name)).await?;
-        Ok(holders
+        let held = holders
             .iter()
             .filter(|holder| holder.owner.as_ref() == Some(&owner))
             .map(|holder| {
@@ -103,7 +103,27 @@ impl Holder {
                     Mode::Write
                 }
             })
-            .max())
+            .max();
+        if let Some(mode) = held.min(self.inspect(|record| record.loan_mode(level)))
+            && lent.is_none()
+            && self.may_be_waiting(&owner).await
+        {
+            // Only admitting such a waiter ends the doubt. The next round releases this hold again.
+            *lent = self.hold_for(&owner, mode).await.ok();
+        }
+        Ok(held)
+    }
+
+    /// Returns whether an owner that may hold the lock elsewhere may instead be waiting for this holder.
+    ///
+    /// On Redlock, a re-entry that races with a recall can win one vote and then queue at the next
+    /// server. It keeps that vote while it waits, which looks like a hold while a server is missing.
+    async fn may_be_waiting(&self, owner: &Owner) -> bool {
+        if !self.session.capabilities().acquires_in_steps {
+            return false;
+        }
+        let certain = self.session.backend.holders(&self.name).await;
+        certain.is_ok_and(|holders| holders.iter().all(|it| it.owner.as_ref() != Some(owner)))
     }
 
     /// Replaces the lent hold until it has the mode of the owner's strongest guard.

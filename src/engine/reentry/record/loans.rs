@@ -71,6 +71,11 @@ impl Record {
         }
     }
 
+    /// Returns the strongest mode in which the loan excludes the owner's siblings.
+    pub fn loan_mode(&self, level: LevelId) -> Option<Mode> {
+        self.loan(level).map(|loan| loan.mode)
+    }
+
     pub fn has_loan(&self, level: LevelId) -> bool {
         self.loan(level).is_some()
     }
