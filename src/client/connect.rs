@@ -100,7 +100,7 @@ impl Connect {
     /// Until the client has connected, it behaves as in any outage: requests are retried, and fail
     /// with [`LockError::Unavailable`](crate::LockError::Unavailable), or with
     /// [`LockError::Refused`](crate::LockError::Refused) while the server rejects the client. It
-    /// never stops trying. [`Client::ping`] tells whether it is ready. A lock with
+    /// never stops trying. [`Client::ping`] tells whether it has connected. A lock with
     /// [`fail_fast`](crate::Lock::fail_fast) stops waiting for the first connection once
     /// [`unavailable_after`](Self::unavailable_after) has passed.
     ///

@@ -7,7 +7,7 @@ use futures_util::future::Either;
 use crate::engine::CallStack;
 use crate::owner::Owner;
 
-/// The enclosing [`call`](crate::Lock::call) and [`with`](crate::Lock::with) calls, and the current
+/// The enclosing calls, of [`call`](crate::Lock::call) and its variants, and the current
 /// [`Owner`], for a spawned task or thread to continue.
 ///
 /// The task re-enters those locks like a sibling future, for as long as their calls last. Afterwards
