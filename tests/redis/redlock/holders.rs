@@ -1,6 +1,6 @@
 //! Decisions that rest on a listing of the holders, while a server is missing from it.
 
-use lockwright::{Client, Owner};
+use lockwright::{Client, Lock, Owner, RwLock};
 
 use super::{LEASE, partition, start_quorum};
 use crate::support::proxy::Fault;
@@ -49,18 +49,28 @@ async fn sibling_waits_for_an_owner_with_one_visible_vote() -> Result {
     .await
 }
 
-/// The waiter refreshes its one vote until the lender leaves, and the lender waits for its sibling.
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn reentry_that_races_with_a_recall_does_not_deadlock() -> Result {
+async fn writer_that_races_with_a_recall_does_not_deadlock() -> Result {
+    reenter_during_recall(RwLock::write).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn reader_that_races_with_a_recall_does_not_deadlock() -> Result {
+    reenter_during_recall(RwLock::read).await
+}
+
+/// The waiter refreshes its one vote until the lender leaves, and the lender waits for its sibling.
+async fn reenter_during_recall(mode: fn(&RwLock) -> Lock) -> Result {
     let (servers, proxies, [remote, lender]) = start_quorum(LEASE).await?;
     proxies.iter().for_each(|proxies| partition(&proxies[2]));
     let first_server = Client::connect(servers[0].url()).await?;
-    let (lock, owner) = (lender.lock("a"), Owner::new());
+    let (lock, owner) = (lender.rw_lock("a").write(), Owner::new());
     let call = lock.call(async |_| {
         let remote_owner = owner.clone();
-        let reenter =
-            async move { anyhow::Ok(remote_owner.scope(remote.lock("a")).await?.unlock().await?) };
+        let remote = mode(&remote.rw_lock("a"));
+        let reenter = async move { anyhow::Ok(remote_owner.scope(remote).await?.unlock().await?) };
         let lend = lock.call(async |_| {
             proxies[0][1].inject("enter", Fault::Drop, usize::MAX);
             let waiter = tokio::spawn(reenter);

@@ -16,8 +16,8 @@ use crate::engine::lease::owned::OwnedTicket;
 use crate::engine::reentry::record::{GuardId, LevelId, Mode, Recall};
 use crate::error::LockError;
 use crate::owner::Owner;
-use crate::protocol::Kind;
 use crate::protocol::timing::RECHECK_INTERVAL;
+use crate::protocol::{Kind, TicketInfo};
 use crate::telemetry;
 
 const FIRST_RECALL_DELAY: Duration = Duration::from_millis(10);
@@ -104,12 +104,15 @@ impl Holder {
                 }
             })
             .max();
-        if let Some(mode) = held.min(self.inspect(|record| record.loan_mode(level)))
+        if held.is_some()
             && lent.is_none()
             && self.may_be_waiting(&owner).await
+            && let Some(mode) = self.inspect(|record| record.loan_mode(level))
         {
-            // Only admitting such a waiter ends the doubt. The next round releases this hold again.
+            // Only admitting such a waiter ends the doubt, and a weaker loan would refuse it. The next
+            // round releases this hold again.
             *lent = self.hold_for(&owner, mode).await.ok();
+            return Ok(Some(mode));
         }
         Ok(held)
     }
@@ -119,11 +122,13 @@ impl Holder {
     /// On Redlock, a re-entry that races with a recall can win one vote and then queue at the next
     /// server. It keeps that vote while it waits, which looks like a hold while a server is missing.
     async fn may_be_waiting(&self, owner: &Owner) -> bool {
-        if !self.session.capabilities().acquires_in_steps {
-            return false;
-        }
-        let certain = self.session.backend.holders(&self.name).await;
-        certain.is_ok_and(|holders| holders.iter().all(|it| it.owner.as_ref() != Some(owner)))
+        let backend = &self.session.backend;
+        let has_owner =
+            |holders: Vec<TicketInfo>| holders.iter().any(|it| it.owner.as_ref() == Some(owner));
+        // In this order, a release between the two listings is not mistaken for a doubt.
+        self.session.capabilities().acquires_in_steps
+            && backend.holders(&self.name).await.is_ok_and(|it| !has_owner(it))
+            && backend.possible_holders(&self.name).await.is_ok_and(has_owner)
     }
 
     /// Replaces the lent hold until it has the mode of the owner's strongest guard.
