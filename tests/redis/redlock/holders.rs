@@ -85,6 +85,8 @@ async fn reenter_during_recall(mode: fn(&RwLock) -> Lock) -> Result {
         proxies[0][1].heal();
 
         lock.lock().await?.unlock().await?;
+        // A refused re-entry is retried as an upgrade for a second, so an early release would hide it.
+        tokio::time::sleep(2 * SECOND).await;
         anyhow::Ok(waiter)
     });
     let waiter = with_timeout("the sibling", call).await?;
