@@ -85,7 +85,8 @@ async fn reenter_during_recall(mode: fn(&RwLock) -> Lock) -> Result {
         proxies[0][1].heal();
 
         lock.lock().await?.unlock().await?;
-        // A refused re-entry is retried as an upgrade for a second, so an early release would hide it.
+        // Outlast `UPGRADE_TIMEOUT`. Until then, a refused waiter retries, and would succeed if the
+        // lender released the lock.
         tokio::time::sleep(2 * SECOND).await;
         anyhow::Ok(waiter)
     });
