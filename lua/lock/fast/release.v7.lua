@@ -1,5 +1,5 @@
 --[[
-  The fast path of operations/release.v6.lua.
+  The fast path of operations/release.v7.lua.
 
   Replies:
     done | gone   the lock has no waiters (`free`)

@@ -1,16 +1,16 @@
 --[[
-  The lock script, version 6. A lock is a number of permits, the leased holds on them, and a FIFO
+  The lock script, version 7. A lock is a number of permits, the leased holds on them, and a FIFO
   queue of waiters. An exclusive or write lock takes all permits, a read lock takes one, and a
   semaphore takes as many as requested.
 
   One call runs a batch of requests, with the same result as running each lock's requests in order.
 
   KEYS, two per request:
-    <prefix>{<name>}         the hash of holds (see includes/hold.v6.lua)
-    <prefix>{<name>}:queue   the list of waiters (see includes/queue.v6.lua)
+    <prefix>{<name>}         the hash of holds (see includes/hold.v7.lua)
+    <prefix>{<name>}:queue   the list of waiters (see includes/queue.v7.lua)
 
   ARGV, groups of requests that differ only in lock and ticket, separated by an empty string:
-    operation     see dispatch.v6.lua
+    operation     see dispatch.v7.lua
     ticket        <client>:<number>, unique to one attempt, which makes requests idempotent
     terms         <permits> <limit> <lease ms> <owner>. An empty owner is not reentrant. A leading
                   zero on the lease requests short waiter timeouts
