@@ -15,6 +15,7 @@ local OPERATIONS = {
   detach = detach,
   release = release,
   free = release,
+  finish = finish,
   ['end'] = revoke,
   transfer = transfer,
   prepare = prepare_resize,
@@ -74,7 +75,7 @@ local function run_group(batch, start, first, last)
       local key, request = KEYS[2 * index - 1], read_request(start, index - first)
       local lock = batch.locks[key] or open_lock(batch, index)
       batch.locks[key] = lock
-      batch.replies[index] = KEYS[3] and run_isolated(operation, lock, request) or operation(lock, request)
+      batch.replies[index] = is_batch and run_isolated(operation, lock, request) or operation(lock, request)
     end
   end
 end
@@ -92,4 +93,4 @@ for_each_group(run_group, this_call)
 for _, lock in pairs(this_call.locks) do
   pcall(summarize_readers, lock) -- only saves work, so it must not fail the requests
 end
-return KEYS[3] and this_call.replies or this_call.replies[1]
+return is_batch and this_call.replies or this_call.replies[1]

@@ -8,6 +8,8 @@
   KEYS, two per request:
     <prefix>{<name>}         the hash of holds (see includes/hold.v7.lua)
     <prefix>{<name>}:queue   the list of waiters (see includes/queue.v7.lua)
+  and after all of those, one for each `finish`:
+    <prefix>{<name>}:done:<client>   its receipt (see includes/receipt.v7.lua)
 
   ARGV, groups of requests that differ only in lock and ticket, separated by an empty string:
     operation     see dispatch.v7.lua

@@ -11,7 +11,7 @@
 
 local fast_acquires
 
-if KEYS[3] or not is_release then
+if is_batch or not is_release then
   -- Queues a new ticket. Returns nil, having changed nothing, unless the case is that simple.
   local function queue_behind_holder(key, queue_key, hash, ticket, terms, now_us)
     local holder, expiry, holder_owner = hash[3], hash[4]:match('^(%d+) 1000000000 %d+ (.*)$')

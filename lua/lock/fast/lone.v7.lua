@@ -8,7 +8,10 @@
 -- What a request that needs more than this file has read: its hash, or `true` for an existing queue.
 local lone_read
 
-if not KEYS[3] then
+-- A lone request has four arguments.
+local is_batch = ARGV[5]
+
+if not is_batch then
   local call, operation, key, ticket = redis.call, ARGV[1], KEYS[1], ARGV[2]
   if operation == 'free' then
     lone_read = call('EXISTS', KEYS[2]) == 1
@@ -38,6 +41,15 @@ if not KEYS[3] then
         end
         return 'granted ' .. token .. ' 0'
       end
+    end
+  elseif operation == 'finish' then
+    lone_read = call('EXISTS', KEYS[2]) == 1
+    if not lone_read and (call('HMGET', key, ticket)[1] or ''):find('^%d+ [1-9]') then
+      call('HDEL', key, 'absent:0') -- see allow_writes
+      call('HSET', KEYS[3], 'number', ticket:match(':(%d*)'))
+      call('PEXPIRE', KEYS[3], ARGV[3]:match('^%d+ %d+ 0?(%d+)'))
+      call('HDEL', key, ticket)
+      return 'done'
     end
   end
 end

@@ -3,7 +3,7 @@
 ]]
 
 -- Each function adds about 1% to the cost of a lone request, which therefore defines only its own.
-local is_release = ARGV[1] == 'free' or ARGV[1] == 'release'
+local is_release = ARGV[1] == 'free' or ARGV[1] == 'release' or ARGV[1] == 'finish'
 
 -- Returns whether any request from `first` to `last` has a hash (`offset` is -1) or a queue (0).
 local function any_exists(first, last, offset)

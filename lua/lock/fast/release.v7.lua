@@ -1,8 +1,8 @@
 --[[
-  The fast path of operations/release.v7.lua.
+  The fast path of operations/release.v7.lua and finish.v7.lua.
 
   Replies:
-    done | gone   the lock has no waiters (`free`)
+    done | gone   the lock has no waiters (`free`, `finish`)
     done          the only holder has left, and any next waiter is exclusive
 
   Messages:
@@ -11,7 +11,7 @@
 
 local fast_releases
 
-if KEYS[3] or is_release then
+if is_batch or is_release then
   -- Replaces the only hold with one for the head of the queue, and returns its lease. Returns nil,
   -- having changed nothing, unless the case is that simple.
   local function pass_to_head(batch, key, queue_key, ticket, last_range, token_floor)
@@ -77,12 +77,15 @@ if KEYS[3] or is_release then
 
   function fast_releases(batch, start, first, last)
     local call, KEYS, ARGV, replies, deferred = redis.call, KEYS, ARGV, batch.replies, batch.deferred
-    local is_plain = ARGV[start] == 'free'
+    local is_plain, is_finish = ARGV[start] ~= 'release', ARGV[start] == 'finish'
     -- One command usually answers for the whole group, because releases create no queues.
     local may_have_waiters = last == first or any_exists(first, last, 0)
 
     for index = first, last do
       local key, ticket = KEYS[2 * index - 1], ARGV[index == first and start + 1 or start + 3 + index - first]
+      if is_finish and not deferred[key] and not write_receipt(batch, key, ticket, ARGV[start + 2]) then
+        deferred[key] = true
+      end
       if not deferred[key] then
         local has_waiters = may_have_waiters and (batch.lone_read or call('EXISTS', KEYS[2 * index]) == 1)
         if is_plain and not has_waiters then

@@ -8,7 +8,7 @@
 
 local function run_fast(batch, start, first, last)
   local operation = ARGV[start]
-  if operation == 'free' or operation == 'release' then
+  if operation == 'free' or operation == 'release' or operation == 'finish' then
     fast_releases(batch, start, first, last)
   elseif operation == 'acquire' or operation == 'try' or operation == 'wait' then
     fast_acquires(batch, start, first, last)
@@ -22,6 +22,6 @@ end
 this_call.lone_read = lone_read
 -- After an error, the general rules repeat the failed request and report it.
 if pcall(for_each_group, run_fast, this_call) and not next(this_call.deferred) then
-  return KEYS[3] and this_call.replies or this_call.replies[1]
+  return is_batch and this_call.replies or this_call.replies[1]
 end
 

@@ -43,7 +43,7 @@ local function trim_expiry(lock)
 end
 
 local function release(lock, request)
-  local is_plain, is_contended = request.operation == 'free', has_waiters(lock)
+  local is_plain, is_contended = request.operation ~= 'release', has_waiters(lock)
   local is_long = not is_plain and tonumber(request.lease) > LONG_LEASE
   local summary = (is_contended or is_long) and read_summary(lock, request)
   if summary and leave_readers(lock, summary, request.ticket, kept_ticket(request.ticket)) then

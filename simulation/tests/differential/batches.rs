@@ -10,7 +10,7 @@ use crate::workload::{self, Call, canonical};
 /// Returns calls that can be batched, alternating at random between two locks at a time.
 fn requests(seed: u64) -> Vec<Call> {
     let mut rng = Rng::with_seed(seed);
-    let mut calls = workload::with_plain_releases(seed);
+    let mut calls = workload::with_receipts(seed);
     calls.retain(|call| call.argv[0] != "all");
     for call in &mut calls {
         // At maxmemory, a batch may admit a request that would fail alone.
@@ -36,6 +36,7 @@ fn combine(calls: &[Call]) -> Call {
             batch.argv.extend_from_slice(&call.argv);
         }
     }
+    batch.keys.sort_by_key(|key| key.contains(":done:"));
     batch
 }
 
@@ -80,7 +81,7 @@ fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_scri
 /// Returns the lock script without its fast path.
 fn general_rules() -> String {
     mutate_script("if pcall(for_each", "if false and pcall(for_each")
-        .replace("if not KEYS[3] then", "if false then")
+        .replace("if not is_batch then", "if false then")
 }
 
 #[test]
@@ -160,7 +161,7 @@ fn fast_path_matches_the_general_rules_in_lone_calls() {
     for seed in seeds(5) {
         println!("LOCKWRIGHT_SEED={seed}");
         let (mut server, mut reference) = (Server::default(), Server::default());
-        for call in workload::with_plain_releases(seed) {
+        for call in workload::with_receipts(seed) {
             let reply = call.run(&mut server, LOCK_SCRIPT);
             assert_eq!(reply, call.run(&mut reference, &general), "{call:?}");
             let messages = canonical(&server.db.published);

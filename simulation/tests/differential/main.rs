@@ -6,6 +6,7 @@ mod expiry;
 mod partial_writes;
 mod readers;
 mod real_redis;
+mod receipts;
 mod reply_types;
 mod script_versions;
 mod workload;

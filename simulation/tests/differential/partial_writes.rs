@@ -9,12 +9,16 @@ use simulation::{LOCK_SCRIPT, seeds};
 
 use crate::workload::{self, Call};
 
-fn calls(seed: u64) -> Vec<Call> {
+fn calls(seed: u64, script: &str) -> Vec<Call> {
     println!("LOCKWRIGHT_SEED={seed}");
-    let mut calls = workload::with_plain_releases(seed);
+    let mut calls = workload::with_receipts(seed);
     workload::add_transfers_and_resizes(seed, &mut calls);
     for call in &mut calls {
         call.is_full = false;
+        if matches!(&*call.argv[0], "free" | "finish") && script != LOCK_SCRIPT {
+            call.argv[0] = "release".to_owned();
+            call.keys.truncate(2);
+        }
     }
     calls
 }
@@ -48,10 +52,7 @@ impl Tickets {
 /// Runs each call with memory for none of its allocations, for one, and so on.
 pub fn refuse_each_allocation(seed: u64, script: &str) {
     let (mut server, mut failing) = (Server::default(), Server::default());
-    for mut call in calls(seed) {
-        if call.argv[0] == "free" && script != LOCK_SCRIPT {
-            call.argv[0] = "release".to_owned();
-        }
+    for call in calls(seed, script) {
         let mut start = server.db.keys.clone();
         start.retain(|key, _| call.keys.contains(key));
         let before = Tickets::of(&call, &server.db);
@@ -82,10 +83,7 @@ pub fn refuse_each_allocation(seed: u64, script: &str) {
 /// Only a new waiter may need a queue that the call has emptied. By then, the handoff is complete.
 pub fn check_emptied_keys(seed: u64, script: &str) {
     let mut server = Server::default();
-    for mut call in calls(seed) {
-        if call.argv[0] == "free" && script != LOCK_SCRIPT {
-            call.argv[0] = "release".to_owned();
-        }
+    for call in calls(seed, script) {
         call.run(&mut server, script);
         for command in &server.db.commands_on_emptied_keys {
             assert_eq!(command[0], "RPUSH", "an emptied key is used: {call:?}");

@@ -47,7 +47,7 @@ fn replies_messages_and_state_are_identical() {
 
     let script = format!("{VIRTUAL_CLOCK}{LOCK_SCRIPT}");
     let sha = Process::spawn(cli().args(["SCRIPT", "LOAD", &script])).read_line();
-    let mut calls = workload::with_plain_releases(seed);
+    let mut calls = workload::with_receipts(seed);
     for call in &mut calls {
         call.argv.push(call.now_us.to_string());
     }

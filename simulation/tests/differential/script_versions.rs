@@ -7,7 +7,7 @@ use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
 use crate::workload::{self, Coverage, canonical};
-use crate::{crowds, partial_writes, readers, reply_types};
+use crate::{crowds, partial_writes, readers, receipts, reply_types};
 
 /// The default sample for the latest release, from which most upgrades start.
 const LATEST_HISTORIES: u64 = 20;
@@ -153,6 +153,14 @@ fn version_5_is_interchangeable() {
 #[ignore = "needs the git history"]
 fn version_6_is_interchangeable() {
     assert_interchangeable(&v6(), LATEST_HISTORIES);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn finish_changes_a_lock_as_a_plain_release_of_version_6_does() {
+    for seed in seeds(OLDER_HISTORIES) {
+        receipts::compare_with_free(seed, &v6());
+    }
 }
 
 #[test]

@@ -165,6 +165,20 @@ pub fn with_plain_releases(seed: u64) -> Vec<Call> {
     calls
 }
 
+/// Returns the calls of [`with_plain_releases`], with half of the plain releases sent as `finish`.
+pub fn with_receipts(seed: u64) -> Vec<Call> {
+    let mut rng = Rng::with_seed(seed);
+    let mut calls = with_plain_releases(seed);
+    for Call { keys, argv, .. } in &mut calls {
+        if argv[0] == "free" && rng.bool() {
+            argv[0] = "finish".to_owned();
+            let (client, _) = argv[1].split_once(':').unwrap();
+            keys.push(format!("{}:done:{client}", keys[0]));
+        }
+    }
+    calls
+}
+
 /// Turns the calls of `enter` into transfers, resizes and reads of the size.
 pub fn add_transfers_and_resizes(seed: u64, calls: &mut [Call]) {
     let mut rng = Rng::with_seed(seed);
