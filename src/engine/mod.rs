@@ -43,6 +43,7 @@ mod session;
 use std::sync::Arc;
 
 pub use acquire::deadlock::Suspect;
+pub use acquire::receipt::ReceiptClaim;
 pub use acquire::table::{IdlePolicy, LockEntry, LockTable, MAX_STORED_NAME_BYTES, bound_name};
 pub use acquire::{Acquire, LockOptions};
 pub use cache::ended::EndedEntries;
@@ -51,7 +52,7 @@ pub use cache::read::{CachedRead, is_unbroken};
 pub use cache::signal::{Signal, Signals, send_heartbeats};
 pub use cache::timing as cache_timing;
 pub use cache::volume::{CacheLease, Covered, CoveredRead, Volumes};
-pub use lease::owned::OwnedTicket;
+pub use lease::owned::{Confirmed, OwnedTicket};
 pub use local::claim::Claim;
 #[cfg(feature = "cli")]
 pub use multi::unify_tokens;

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::guard::Guard;
 use super::held::{FinishOnDrop, Held};
 use super::lock::Lock;
-use crate::engine::{Call, CallKind, CallStack, Release, Runner};
+use crate::engine::{Call, CallKind, CallStack, OwnedTicket, Release, Runner};
 use crate::error::{LockError, Lost, WithError};
 use crate::runtime::with_timers;
 
@@ -212,6 +212,15 @@ impl Scope {
     pub fn close(&self) -> Option<Duration> {
         self.call.finish();
         self.held.finish()
+    }
+
+    /// Closes the scope of one name with a pinned ticket, and takes its hold. Returns `None` if that is
+    /// to be kept, or has another guard.
+    pub fn take_hold(&mut self) -> Option<OwnedTicket> {
+        match self.close() {
+            Some(_) => None,
+            None => self.guard.parts[0].take_claim()?.hand_off().ok()?,
+        }
     }
 
     /// Follows [`close`](Self::close). The scope must then be dropped.

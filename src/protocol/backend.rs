@@ -60,7 +60,7 @@ pub trait FaultInjection: Send + Sync {
 /// | Group | Override it if the backend |
 /// |---|---|
 /// | Description | Has a clock of its own. Its constant facts belong in [`Capabilities`] |
-/// | Lock requests | Can send a request sooner, or several at once |
+/// | Lock requests | Can send a request sooner or several at once, or keeps receipts |
 /// | Connection | Has a server |
 /// | Listings | Can list one lock, or only its holders, without a scan |
 /// | Fencing | Declares the [`Feature`] for it |
@@ -100,6 +100,11 @@ pub trait Backend: Send + Sync + 'static {
     /// This is an optimization: after `Busy`, the engine acquires the locks one by one.
     async fn try_acquire_all(&self, _requests: &[Request]) -> Result<Reply> {
         Ok(Reply::Busy)
+    }
+
+    /// Returns whether the client's receipt for the lock is that of this ticket's [`Operation::Finish`].
+    async fn has_receipt(&self, _request: &Request) -> Result<bool> {
+        Ok(false)
     }
 
     // ----- Connection -----

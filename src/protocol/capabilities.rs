@@ -52,6 +52,8 @@ pub struct Capabilities {
     /// An acquire collects its grant in several steps. A later renewal can therefore find the ticket
     /// not yet granted, and a waiter can have part of a grant.
     pub acquires_in_steps: bool,
+    /// `Operation::Finish` and `Backend::has_receipt` are available.
+    pub keeps_receipts: bool,
     pub ticket_alphabet: TicketAlphabet,
 
     /// Waiters must poll, because the backend sends no handoff events.
@@ -81,6 +83,7 @@ impl Capabilities {
             features,
             renewal_batch_size: 1,
             acquires_in_steps: false,
+            keeps_receipts: false,
             ticket_alphabet: TicketAlphabet::Base64,
             needs_polling: false,
             prefers_relaxed_rechecks: false,

@@ -45,6 +45,11 @@ pub fn decode_queue_idle_time(text: &str) -> Option<Duration> {
     QUEUE_TTL.checked_sub(Duration::from_millis(text.parse().ok()?))
 }
 
+/// Returns whether the fields and values of a receipt name the request's ticket.
+pub fn is_receipt_of(receipt: &[String], request: &Request) -> bool {
+    matches!(receipt, [field, number] if field == "number" && number.parse() == Ok(request.number()))
+}
+
 pub fn unexpected_reply(text: &str) -> BackendError {
     BackendError::permanent(format!(
         "unexpected reply {text:?} (check that the URL points to a supported server)"

@@ -181,6 +181,10 @@ pub enum Operation {
     Detach,
     /// Releases a hold or leaves the queue.
     Release,
+    /// Like `Release`, for an exclusive hold that was never kept, on a backend that
+    /// [keeps receipts](super::Capabilities::keeps_receipts). Replies `Released` only if the ticket had
+    /// its hold, and then replaces the client's receipt for the lock with one that lasts for the lease.
+    Finish,
     /// Like `Release`, but needs only the ticket, and notifies the ticket's client.
     Revoke,
     /// Moves the hold of the ticket in `owner` to this ticket, with at most `permits` permits.
@@ -215,6 +219,7 @@ impl Operation {
             Self::PrepareDetach => "since",
             Self::Detach => "detach",
             Self::Release => "release",
+            Self::Finish => "finish",
             Self::Revoke => "end",
             Self::Transfer => "transfer",
             Self::PrepareResize => "prepare",

@@ -66,6 +66,9 @@ pub const BACKOFF_THRESHOLD: NonZeroU32 = NonZeroU32::new(1000).expect("it is no
 /// On Redis, a lock's hash outlives its last lease by between [`QUEUE_TTL`] and this.
 pub const HASH_TTL: Duration = Duration::from_secs(60);
 
+/// A receipt stays in the server's memory for a lease, so a hold with a longer one leaves none.
+pub const MAX_RECEIPT_LEASE: Duration = Duration::from_secs(60);
+
 /// On Redis, the release of a longer lease also shortens the expiry of the lock's hash.
 pub const LONG_LEASE: Duration = Duration::from_secs(5 * 60);
 
@@ -109,6 +112,10 @@ const _: () = {
     assert!(
         ms(MIN_LEASE) < ms(COVERED_LEASE) && ms(COVERED_LEASE) <= ms(MAX_LEASE),
         "the covered lease must be one that every backend accepts"
+    );
+    assert!(
+        ms(MAX_RECEIPT_LEASE) <= ms(LONG_LEASE),
+        "`finish` does not shorten the expiry of the lock's hash"
     );
     assert!(
         ms(LONG_LEASE) < ms(COVERED_LEASE),

@@ -13,9 +13,10 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::protocol::timing::BACKOFF_THRESHOLD;
-use crate::protocol::{Event, LockInfo, codec};
+use crate::protocol::{Event, LockInfo, Request, codec};
 use crate::scripts::{
-    FENCED_SCRIPT, INSPECT_SCRIPT, QUEUE_PTTL_SCRIPT, ScriptCall, decode_event, take_messages,
+    FENCED_SCRIPT, HGETALL_SCRIPT, INSPECT_SCRIPT, QUEUE_PTTL_SCRIPT, ScriptCall, decode_event,
+    take_messages,
 };
 use crate::uneven::{Delay, Pauses, QUOTA_PERIOD};
 use crate::{MILLI, SECOND, one_in, pick, trace, up_to};
@@ -48,6 +49,8 @@ pub struct Connection {
     is_up: AtomicBool,
     /// The client has closed it or was killed, so it is never restored.
     is_closed: AtomicBool,
+    /// The reply to the next call of the lock script is lost.
+    pub loses_reply: AtomicBool,
     /// What the client's distance adds to each round trip.
     pub round_trip: Mutex<Duration>,
     /// How many requests the client has sent to the lock script.
@@ -135,6 +138,7 @@ impl Node {
             channel,
             is_up: AtomicBool::new(true),
             is_closed: AtomicBool::new(false),
+            loses_reply: AtomicBool::new(false),
             round_trip: Mutex::default(),
             requests: AtomicUsize::new(0),
             events,
@@ -165,6 +169,12 @@ impl Node {
         let lines = self.server().eval(INSPECT_SCRIPT, &call.keys, &call.argv);
         let lines = lines.expect("inspection writes nothing");
         codec::decode_locks(&lines, |_| Some(name.to_owned())).next()
+    }
+
+    pub fn has_receipt(&self, request: &Request) -> bool {
+        let call = ScriptCall::receipt(request);
+        let lines = self.server().eval(HGETALL_SCRIPT, &call.keys, &call.argv);
+        codec::is_receipt_of(&lines.expect("HGETALL writes nothing"), request)
     }
 
     pub fn queue_idle_time(&self, name: &str) -> Option<Duration> {

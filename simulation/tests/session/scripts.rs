@@ -14,6 +14,9 @@ pub const FENCED_SCRIPT: &str = include_str!("../../../lua/fenced.v3.lua");
 /// Stands for the plain command. Call it with [`ScriptCall::inspect`].
 pub const QUEUE_PTTL_SCRIPT: &str = "return redis.call('PTTL', KEYS[2])";
 
+/// The same, for [`ScriptCall::receipt`].
+pub const HGETALL_SCRIPT: &str = "return redis.call('HGETALL', KEYS[1])";
+
 #[derive(Clone)]
 pub struct ScriptCall {
     pub keys: Vec<String>,
@@ -35,10 +38,19 @@ impl ScriptCall {
                     .unwrap_or(codec::encode_token_hint(request.token_hint)),
             });
         }
+        let with_receipt = items.iter().filter(|item| item.operation == "finish");
+        keys.extend(with_receipt.map(|item| receipt_key(item.request)));
         let mut argv = Strings::default();
         encode::write_arguments(items, &mut argv);
         let argv = argv.to_vec();
         Self { keys, argv }
+    }
+
+    pub fn receipt(request: &Request) -> Self {
+        Self {
+            keys: vec![receipt_key(request)],
+            argv: Vec::new(),
+        }
     }
 
     pub fn inspect(name: &str) -> Self {
@@ -64,6 +76,11 @@ impl ScriptCall {
 
 fn lock_keys(name: &str) -> [String; 2] {
     [format!("{{{name}}}"), format!("{{{name}}}:queue")]
+}
+
+fn receipt_key(request: &Request) -> String {
+    let (client, _) = request.ticket.split_once(':').unwrap();
+    format!("{{{}}}:done:{client}", request.lock)
 }
 
 /// Returns what the last script published, in an order that is the same in every run.

@@ -78,6 +78,10 @@ impl Backend for Shards {
         self.of(&request.lock).call(operation, request).await
     }
 
+    async fn has_receipt(&self, request: &Request) -> Result<bool> {
+        self.of(&request.lock).has_receipt(request).await
+    }
+
     async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.of(name).inspect(name).await
     }

@@ -41,6 +41,7 @@ const FEATURES: &[Feature] = &[
 pub const CAPABILITIES: Capabilities = Capabilities {
     backoff_threshold: Some(BACKOFF_THRESHOLD),
     can_change_primary: true,
+    keeps_receipts: true,
     ..Capabilities::new("simulated", FEATURES)
 };
 
@@ -145,7 +146,7 @@ async fn deliver_calls(
         };
         assert_eq!(replies.len(), batch.len());
         let latency = node.latency(&connection);
-        let is_dropped = node.fault_one_in(100);
+        let is_dropped = node.fault_one_in(100) || connection.loses_reply.swap(false, Relaxed);
         tokio::spawn(async move {
             sleep(latency).await;
             if !is_dropped {
@@ -249,6 +250,10 @@ impl Backend for SimulatedBackend {
 
     async fn try_acquire_all(&self, requests: &[Request]) -> Result<Reply> {
         self.send(None, requests).await
+    }
+
+    async fn has_receipt(&self, request: &Request) -> Result<bool> {
+        self.round_trip(|| self.node.has_receipt(request)).await
     }
 
     async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {

@@ -50,7 +50,7 @@ impl Operations {
                 Err(self.coordinator.capabilities().unsupported(Feature::Resize))
             }
             Operation::Keep => self.keep(request).await,
-            Operation::Release => self.release(request).await,
+            Operation::Release | Operation::Finish => self.release(request).await,
             Operation::Revoke => {
                 let path = self.find_node(&request.lock, &[&request.ticket]).await?;
                 self.delete(request, path).await

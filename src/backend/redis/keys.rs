@@ -1,6 +1,6 @@
 //! Key and channel names. They are part of the stored format, and must not change.
 
-use crate::protocol::Strings;
+use crate::protocol::{Request, Strings};
 
 const CLUSTER_SLOTS: u16 = 16384;
 
@@ -69,6 +69,13 @@ impl Keys {
 
     pub fn queue(&self, name: &str) -> String {
         self.lock(name) + ":queue"
+    }
+
+    /// Appends the key of the requesting client's receipt. The lock script derives the same name.
+    pub fn write_receipt(&self, request: &Request, key: &mut String) {
+        self.write_lock(&request.lock, key);
+        key.push_str(":done:");
+        key.extend(request.ticket.split(':').next());
     }
 
     pub fn fenced_value(&self, name: &str) -> String {

@@ -21,6 +21,7 @@
 //! | `endpoint` | The resolved address of one connection |
 //! | `config`, `exit` | URLs, and the settings for releases after the runtime has shut down. They import each other |
 //! | `polling` | The mode for servers that shard pub/sub |
+//! | `receipts` | Whether the ACL admits receipts |
 //! | `error`, `keys`, `scripts` | Error classes, key names, Lua sources |
 //! | `lock_script` | Joins the parts of the lock script |
 //! | `advice`, `token_scale`, `voters` | Suggested URLs, token conversion, Redlock server identity |
@@ -46,6 +47,7 @@ pub mod ping;
 mod polling;
 mod raw_connection;
 mod reauthenticate;
+mod receipts;
 pub mod router;
 pub mod scripts;
 pub mod sentinel;
@@ -71,6 +73,7 @@ use self::contended::Subscriber;
 use self::inbox::Inbox;
 use self::keys::Keys;
 use self::polling::Polling;
+use self::receipts::ReceiptAccess;
 use self::router::Router;
 use self::scripts::{Route, ScriptCall};
 use self::token_scale::TokenScale;
@@ -136,6 +139,7 @@ pub struct RedisBackend {
     write_sequence: AtomicU64,
     polling: Polling,
     policy: ConnectionPolicy,
+    receipts: ReceiptAccess,
     closer: Closer,
     config: ServerConfig,
     options: BackendOptions,
@@ -168,10 +172,12 @@ impl RedisBackend {
             let task = subscriber.run(router.clone(), keys.clone(), options.client_id.clone());
             runtime::spawn(closer.signal().until_closed(task));
         }
+        let receipts = ReceiptAccess::default();
         let executor = Executor {
             router: router.clone(),
             polling: polling.clone(),
             policy: policy.clone(),
+            receipts: receipts.clone(),
             keys: keys.clone(),
             names: OperationNames::new(&options.client_id),
             token_floor,
@@ -183,6 +189,7 @@ impl RedisBackend {
             closer,
             polling,
             policy,
+            receipts,
             keys,
             write_sequence: AtomicU64::new(0),
             config,
@@ -195,6 +202,15 @@ impl RedisBackend {
         let lines = self.router.eval_boxed(&call).await;
         let lines = lines.map_err(|cause| error::explain_foreign_data(cause, call.keys()))?;
         Ok(lines.to_vec())
+    }
+
+    fn needs_own_call(&self, operation: Operation) -> bool {
+        match operation {
+            // Each one reads the whole queue, so a batch of them could block the server for long.
+            Operation::Revoke => true,
+            Operation::Finish => !self.receipts.was_accepted(),
+            _ => false,
+        }
     }
 
     /// Runs a command that has a single reply, in a script call of its own.
@@ -246,6 +262,8 @@ impl Backend for RedisBackend {
         let needs_polling = self.polling.is_enabled();
         let mut capabilities = Capabilities {
             needs_polling,
+            // A release does not wait for the replicas, so it cannot confirm that they have the hold.
+            keeps_receipts: self.config.replicas == 0 && !self.receipts.was_denied(),
             can_change_primary: !matches!(self.config.discovery, Discovery::Direct),
             is_sharded: matches!(*self.router, Router::Cluster(_)),
             ..CAPABILITIES
@@ -314,15 +332,14 @@ impl Backend for RedisBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        if operation == Operation::Revoke {
-            // Each one reads the whole queue, so a batch of them could block the server for long.
+        if self.needs_own_call(operation) {
             return self.run(LockCommand::Apply(operation), slice::from_ref(request)).boxed().await;
         }
         self.batcher.submit(operation, request).await
     }
 
     fn submit(self: Arc<Self>, operation: Operation, request: &Request) -> PendingReply {
-        if operation == Operation::Revoke {
+        if self.needs_own_call(operation) {
             let request = request.clone();
             return PendingReply::start(async move { self.call(operation, &request).await });
         }
@@ -350,6 +367,13 @@ impl Backend for RedisBackend {
             return Ok(Reply::Busy);
         }
         self.run(LockCommand::AcquireAll, requests).await
+    }
+
+    async fn has_receipt(&self, request: &Request) -> Result<bool> {
+        let mut key = String::new();
+        self.keys.write_receipt(request, &mut key);
+        let receipt = self.router.read(&key, &["HGETALL", &key]).await?;
+        Ok(codec::is_receipt_of(&receipt, request))
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {

@@ -6,6 +6,7 @@
 pub mod deadlock;
 mod options;
 mod owner;
+pub mod receipt;
 mod strategy;
 pub mod table;
 

@@ -29,6 +29,7 @@ use crate::error::LockError;
 use crate::protocol::timing::WATCHDOG_INTERVAL;
 use crate::protocol::{Feature, Kind, RELAXED_RECHECK_INTERVAL};
 use crate::sync::MutexExt;
+use crate::sync::atomic::AtomicBool;
 use crate::telemetry::DeadlockLog;
 
 /// The task at the front of a local queue is polled at least once per recheck. After this long
@@ -80,6 +81,7 @@ pub struct LockEntry {
     owners: OnceLock<Box<Owners>>,
     /// The read hold that new readers join.
     shared_read: Mutex<Weak<Permit>>,
+    pub(super) is_receipt_claimed: AtomicBool,
     /// For the deadlock warnings.
     last_acquire: Mutex<Option<LastAcquire>>,
     deadlocks: OnceLock<Box<DeadlockLog>>,
@@ -140,6 +142,7 @@ impl LockTable {
             queues: Mutex::default(),
             owners: OnceLock::new(),
             shared_read: Mutex::default(),
+            is_receipt_claimed: AtomicBool::new(false),
             last_acquire: Mutex::default(),
             deadlocks: OnceLock::new(),
         });

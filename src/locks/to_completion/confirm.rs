@@ -1,7 +1,8 @@
 //! Asks the backend whether finished work has had its lock throughout.
 //!
-//! The confirmation is a renewal. A release cannot replace it, because the reply to a retried release
-//! is the same whether the first attempt has succeeded or the server has restarted.
+//! The confirmation is a renewal. The reply to a retried release is the same whether the first attempt
+//! has succeeded or the server has restarted, so only a release that [leaves a receipt](super::finish)
+//! can replace it.
 
 use std::pin::pin;
 
@@ -20,6 +21,12 @@ pub enum OnOutage {
     /// Fails with [`Unreachable`]. A write lock still waits, because its success promises that no
     /// cache has the old value.
     GiveUp,
+}
+
+impl OnOutage {
+    pub fn gives_up_for(self, view: &GuardView) -> bool {
+        self == Self::GiveUp && view.kind != Kind::Write
+    }
 }
 
 /// The confirmation has given up, so it is unknown whether the lock was lost.
@@ -48,7 +55,7 @@ async fn confirm_if_exclusive(
         return Ok(());
     }
     let confirmation = pin!(confirm(session, view));
-    if on_outage == OnOutage::GiveUp && view.kind != Kind::Write {
+    if on_outage.gives_up_for(view) {
         return session.link.while_reachable(view.name(), confirmation).await.ok_or(Unreachable);
     }
     confirmation.await;

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tracing::Instrument;
 
 use super::confirm::{OnOutage, Unreachable, confirm_all};
+use super::finish::Finish;
 use super::invalidate::invalidate;
 use super::unfinished::UnfinishedLocks;
 use crate::engine::{
@@ -33,8 +34,8 @@ pub struct Write<Fut> {
 }
 
 /// The lock of a write. The steps after the work are not generic, so they are compiled once.
-struct OwnLock {
-    scope: Scope,
+pub struct OwnLock {
+    pub scope: Scope,
     /// For each name that an enclosing call holds too, the outermost guard.
     enclosing: Vec<GuardView>,
     delays_close: UncancellableWork,
@@ -120,6 +121,9 @@ impl OwnLock {
             true => OnOutage::GiveUp,
             false => OnOutage::Wait,
         };
+        if let Some(finish) = Finish::start(&mut self.scope) {
+            return finish.conclude(self, on_outage);
+        }
         Box::pin(async move {
             match confirm_all(self.scope.guard(), on_outage).await {
                 Ok(()) => self.invalidate_if_lost(),
@@ -147,9 +151,13 @@ impl OwnLock {
         }
     }
 
+    pub fn invalidate(&self) {
+        invalidate(self.scope.guard(), &[], self.delays_close.clone());
+    }
+
     fn invalidate_if_lost(&self) {
         if !self.scope.guard().is_held() {
-            invalidate(self.scope.guard(), &[], self.delays_close.clone());
+            self.invalidate();
         }
     }
 
@@ -180,7 +188,7 @@ impl OwnLock {
         known
     }
 
-    fn interrupted(&self) -> LockError {
+    pub fn interrupted(&self) -> LockError {
         let status = self.scope.guard().status();
         LockError::Interrupted {
             lock: status.name().to_owned(),

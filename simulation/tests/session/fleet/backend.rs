@@ -25,6 +25,9 @@ use crate::protocol::{
 use crate::scripts::{FENCED_SCRIPT, INSPECT_SCRIPT, QUEUE_PTTL_SCRIPT, ScriptCall};
 use crate::transport::CAPABILITIES;
 
+const HAS_RECEIPT_SCRIPT: &str =
+    "return redis.call('HMGET', KEYS[1], 'number')[1] == ARGV[1]:match(':(%d*)') and 1 or 0";
+
 const MAX_BATCH: usize = 64;
 const RENEWAL_BATCH: usize = 20;
 
@@ -207,6 +210,13 @@ impl Backend for BatchingBackend {
     async fn try_acquire_all(&self, requests: &[Request]) -> Result<Reply> {
         let call = ScriptCall::lock(requests.iter().map(|it| ("all", it)));
         decode(&self.eval(LOCK_SCRIPT, call).await, 0, &requests[0])
+    }
+
+    async fn has_receipt(&self, request: &Request) -> Result<bool> {
+        let mut call = ScriptCall::receipt(request);
+        // The server has its own numbers for tickets, so it has to compare them.
+        call.argv.push(request.ticket.to_string());
+        Ok(self.eval(HAS_RECEIPT_SCRIPT, call).await? == ["1"])
     }
 
     async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {

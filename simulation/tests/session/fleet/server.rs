@@ -252,8 +252,9 @@ impl State {
         let mut lines = self.redis.eval(script, &keys, &argv).expect("the server is never full");
         trace(format_args!("{time:?} {keys:?} {argv:?} -> {lines:?}"));
 
-        // A request names a hash, and usually a queue.
-        let (requests, fields) = (keys.len().div_ceil(2), self.redis.db.fields_read);
+        // A request names a hash, and usually a queue. Reading a receipt counts as one too.
+        let lock_keys = keys.iter().filter(|key| !key.contains("}:done:")).count();
+        let (requests, fields) = (lock_keys.div_ceil(2).max(1), self.redis.db.fields_read);
         let busy = self.speed.per_call
             + self.speed.per_request * requests as u32
             + self.speed.per_field * fields as u32;

@@ -73,7 +73,7 @@ impl LockState {
             }
             Operation::Detach if self.is_reentered(caller.ticket()) => Reply::Busy,
             Operation::Keep | Operation::Detach => self.keep(caller),
-            Operation::Release => self.release(caller),
+            Operation::Release | Operation::Finish => self.release(caller),
             Operation::Revoke => self.revoke(caller.ticket()),
             Operation::Transfer => self.transfer(caller),
             // No request is delayed here.

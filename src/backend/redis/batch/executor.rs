@@ -11,6 +11,7 @@ use crate::backend::redis::connection::UNREPLICATED;
 use crate::backend::redis::error::{classify_caught, explain_foreign_data};
 use crate::backend::redis::keys::{Keys, hash_slot};
 use crate::backend::redis::polling::Polling;
+use crate::backend::redis::receipts::ReceiptAccess;
 use crate::backend::redis::router::Router;
 use crate::backend::redis::scripts::{self, Route, ScriptCall};
 use crate::backend::redis::token_scale::TokenScale;
@@ -33,6 +34,10 @@ pub enum LockCommand {
 }
 
 impl LockCommand {
+    fn writes_receipt(self) -> bool {
+        matches!(self, Self::Apply(Operation::Finish))
+    }
+
     fn needs_only_the_hold(self) -> bool {
         matches!(
             self,
@@ -57,6 +62,7 @@ pub struct Executor {
     pub token_scale: TokenScale,
     pub polling: Polling,
     pub policy: ConnectionPolicy,
+    pub receipts: ReceiptAccess,
 }
 
 impl Executor {
@@ -78,6 +84,9 @@ impl Executor {
         let client_floor = self.token_floor.load(Relaxed);
         let call = self.encode(requests, client_floor);
         let lines = self.router.eval(&call).await;
+        if requests.iter().any(|(command, _)| command.writes_receipt()) {
+            self.receipts.record(&lines);
+        }
         let lines = lines.map_err(|cause| explain_foreign_data(cause, call.keys()))?;
 
         let expected = match requests[0].0 {
@@ -95,10 +104,17 @@ impl Executor {
 
     fn encode(&self, requests: &[(LockCommand, &Request)], client_floor: i64) -> ScriptCall {
         let count = requests.len();
-        let buffer = Strings::with_capacity(3 * count + 6, (count + 1) * BYTES_PER_REQUEST);
-        let mut call = ScriptCall::start(self.polling.select(&scripts::LOCK), 2 * count, buffer);
+        let with_receipt = requests.iter().filter(|(command, _)| command.writes_receipt());
+        let receipts = with_receipt.clone().count();
+        let key_count = 2 * count + receipts;
+        let bytes = (count + receipts + 1) * BYTES_PER_REQUEST;
+        let buffer = Strings::with_capacity(key_count + count + 6, bytes);
+        let mut call = ScriptCall::start(self.polling.select(&scripts::LOCK), key_count, buffer);
         for (_, request) in requests {
             self.keys.write_lock_and_queue(&request.lock, &mut call.command);
+        }
+        for (_, request) in with_receipt {
+            call.command.push_with(|key| self.keys.write_receipt(request, key));
         }
         let item = |&(command, request)| self.item(command, request, client_floor);
         encode::write_arguments(requests.iter().map(item), &mut call.command);

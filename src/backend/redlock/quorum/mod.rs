@@ -116,7 +116,7 @@ impl Backend for Quorum {
                 Err(CAPABILITIES.unsupported(Feature::Resize))
             }
             Operation::Keep => hold::keep(members, request).await,
-            Operation::Release | Operation::Revoke => {
+            Operation::Release | Operation::Finish | Operation::Revoke => {
                 hold::release(members, operation, request).await
             }
         }

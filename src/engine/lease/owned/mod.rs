@@ -3,11 +3,13 @@
 //! An [`OwnedTicket`] owns a ticket, whether it is still queued or already granted, and releases it on
 //! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`request`] sends
 //! its requests, [`recheck`] and [`backoff`] pace them, [`aside`] keeps a writer from stalling readers, and
-//! [`tokens`] issues fencing tokens to the tasks that use the hold.
+//! [`tokens`] issues fencing tokens to the tasks that use the hold. [`finish`] is the release that also
+//! confirms the hold.
 
 mod aside;
 mod backoff;
 mod duplicate;
+mod finish;
 mod keep;
 mod recheck;
 mod request;
@@ -20,6 +22,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::{Instant, timeout};
 
+pub use finish::Confirmed;
 pub use keep::KeptCopy;
 pub use wait::{PositionCallback, Wait};
 

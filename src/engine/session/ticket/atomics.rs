@@ -66,12 +66,17 @@ impl Ticket {
     }
 
     /// Counts a release. Its retries do not count.
-    pub(in crate::engine::session) fn on_release_sent(&self) {
+    pub(in crate::engine) fn on_release_sent(&self) {
         self.atomics.releases_sent.fetch_add(1, Relaxed);
     }
 
     pub fn is_release_sent(&self) -> bool {
         self.atomics.releases_sent.load(Relaxed) > 0
+    }
+
+    /// Returns whether the ticket waits for the outcome of a `Finish`. Every other release ends it.
+    pub fn is_finishing(&self) -> bool {
+        self.is_release_sent() && !self.is_ended()
     }
 
     /// Returns whether independent releases were sent, such as those of a guard and of `close`.

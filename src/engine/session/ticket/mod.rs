@@ -15,6 +15,7 @@
 //! | `Held` | `Queued` reply | `Waiting`: the handoff lease expired unused |
 //! | `Held`, idle | `NotHeld` reply, reconnect | `Held` but expired: the next task repeats the request |
 //! | `Held`, in use | `NotHeld` reply | `Ended`: the lock is lost |
+//! | `Held`, after a `Finish` was sent | `NotHeld` reply | `Held`: the reply to `Finish`, or its receipt, decides |
 //! | any | release, keep, shutdown | `Ended` |
 //!
 //! # Who changes which field
@@ -35,6 +36,7 @@
 //! | `user` | Acquirer | `begin_use`, also for a spare permit | A waiting ticket gains none |
 //! | | User | `move_to`, `move_to_background`, `try_hand_off`, `end_use` | |
 //! | `deadline` | Acquirer | While its acquire still waits for something else: `set_deadline`, `clear_deadline` | |
+//! | | User | `set_deadline`, to keep the guard's `max_hold` during a `Finish` | |
 //! | `is_contended` | Events, acquirer, renewer | On `on_contended`, or a grant or renewal that reports a waiter. Also on `on_disconnected`, and at the exit of a synchronous program | Never cleared |
 //! | `wanted_at` | The same | As above, but not on a disconnect, and not while the ticket is queued | Implies `is_contended`. Only `on_queued` clears it, if the ticket is then waiting |
 //! | `was_queued` | Acquirer | `on_queued` | Never cleared |

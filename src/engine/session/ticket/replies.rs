@@ -99,6 +99,10 @@ impl Ticket {
     }
 
     pub fn on_not_held(&self, sent_at: Instant) {
+        // The ticket's own `Finish` may have removed the hold.
+        if self.is_finishing() {
+            return;
+        }
         let loss = self.update(|state, _| {
             state.not_held_at = state.not_held_at.max(Some(sent_at));
             match &mut state.phase {
