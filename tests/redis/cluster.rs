@@ -16,13 +16,13 @@ use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// A lock name that hashes to a chosen node of a fresh three-node cluster.
-struct SlotName {
-    text: String,
-    slot: usize,
+pub struct SlotName {
+    pub text: String,
+    pub slot: usize,
 }
 
 impl SlotName {
-    fn new(cluster: &Cluster, node: usize, prefix: &str) -> Self {
+    pub fn new(cluster: &Cluster, node: usize, prefix: &str) -> Self {
         let names = (0..).map(|number| format!("{prefix}-{number}"));
         let slot = |text: &str| cluster.ok(0, &format!("CLUSTER KEYSLOT {text}")).int() as usize;
         let mut names = names.map(|text| Self {

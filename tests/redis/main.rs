@@ -45,6 +45,7 @@ mod network;
 mod processes;
 mod provider_mock;
 mod providers;
+mod receipts;
 mod redisson;
 mod redlock;
 mod reentrancy;

@@ -11,7 +11,7 @@ use crate::protocol::{Kind, Operation, Request};
 use crate::{MILLI, SECOND};
 
 /// Removes the hold on "a" from the server, without a message to its holder.
-async fn forget(client: Client) -> Outcome {
+pub async fn forget(client: Client) -> Outcome {
     let backend = &client.table.session.backend;
     let hold = backend.holders("a").await?.remove(0);
     backend
@@ -20,7 +20,7 @@ async fn forget(client: Client) -> Outcome {
     Ok(())
 }
 
-fn is_interrupted(outcome: &Outcome) -> bool {
+pub fn is_interrupted(outcome: &Outcome) -> bool {
     matches!(outcome, Err(LockError::Interrupted { .. }))
 }
 

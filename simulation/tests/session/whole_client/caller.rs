@@ -173,6 +173,7 @@ impl Caller {
             Fault::Kill => world.kill(client),
             Fault::Pause(length) => world.pause(client, length),
             Fault::Partition(length) => world.partition(client, length),
+            Fault::LoseReply => world.lose_reply(client),
             Fault::Disconnect(length) => world.disconnect(client, length),
             Fault::Failover(length) => world.fail_over(length),
             Fault::Stall(length) => advance(length).await,

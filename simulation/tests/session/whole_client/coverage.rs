@@ -8,7 +8,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 /// A part of each branch's message.
-const BRANCHES: [&str; 17] = [
+const BRANCHES: [&str; 19] = [
     "reusing a lapsed entry",
     "a load continues under new read locks",
     "sharing an absence",
@@ -24,6 +24,8 @@ const BRANCHES: [&str; 17] = [
     "a cached value is revalidated after a disconnect",
     "repeating an invalidation",
     "a release backs off",
+    "a renewal confirms a hold",
+    "a receipt confirms a hold",
     "allows for uneven delay",
     "a waiter backs off",
 ];

@@ -38,6 +38,24 @@ pub fn generate() -> Program {
     }
 }
 
+/// Several tasks write under one lock, and the reply that follows one write's work is lost.
+pub fn lost_reply() -> Program {
+    let kind = pick(&[Kind::Exclusive, Kind::Fair, Kind::Write]);
+    let write = |body: Vec<Step>| {
+        let lock = LockStep::new("a", kind, Style::ToCompletion);
+        Step::new(Action::Lock(lock), body)
+    };
+    let work = || sleep_for(pick(&[1, 20, 400]));
+    let task = || Task {
+        client: fastrand::usize(..CLIENTS),
+        steps: repeat_with(|| write(vec![work()])).take(fastrand::usize(1..=3)).collect(),
+    };
+    let mut tasks: Vec<_> = repeat_with(task).take(fastrand::usize(2..=5)).collect();
+    let fault = Step::new(Action::Fault(Fault::LoseReply), []);
+    tasks[0].steps.insert(0, write(vec![work(), fault]));
+    Program::new(Mode::Nesting, 30 * SECOND, tasks)
+}
+
 struct Generator {
     names: Vec<&'static str>,
     keys: Vec<&'static str>,

@@ -82,6 +82,7 @@ fn generate_steps(seed: u64) -> Program {
     let mut program = match seed % 30 {
         _ if seed % 60 == 39 => return traffic::one_shard_down(),
         _ if seed % 60 == 9 => traffic::overlapping_batches(),
+        _ if seed % 120 == 29 => generator::lost_reply(),
         0..10 => traffic::healthy(),
         10..12 => traffic::one_sick_party(),
         12 => traffic::cycle(),

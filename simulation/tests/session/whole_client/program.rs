@@ -188,6 +188,8 @@ pub enum Fault {
     Pause(Duration),
     /// Only its requests are lost.
     Partition(Duration),
+    /// Its next call is executed, but has no reply. That must fail nothing.
+    LoseReply,
     /// It notices at once.
     Disconnect(Duration),
     /// Every client is disconnected, and then moves to a new primary.

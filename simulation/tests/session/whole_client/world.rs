@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -205,6 +206,12 @@ impl World {
     pub fn partition(&self, client: usize, length: Duration) {
         self.impair(client, |_| ());
         self.cut_off(client, self.faulty_nodes.clone(), length);
+    }
+
+    pub fn lose_reply(&self, client: usize) {
+        for node in &self.faulty_nodes {
+            node.connection(&self.clients[client].id).loses_reply.store(true, SeqCst);
+        }
     }
 
     fn cut_off(&self, client: usize, nodes: Vec<Arc<Node>>, length: Duration) {
