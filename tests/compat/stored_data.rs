@@ -200,6 +200,10 @@ with_job_data!(of_0_1_3, v0_1_3);
 with_job_data!(of_0_1_4, v0_1_4);
 #[cfg(feature = "older-releases")]
 with_job_data!(of_0_1_5, v0_1_5);
+#[cfg(feature = "older-releases")]
+with_job_data!(of_0_1_6, v0_1_6);
+#[cfg(feature = "older-releases")]
+with_job_data!(of_0_1_7, v0_1_7);
 
 #[cfg(feature = "older-releases")]
 async fn pause_can_be_ended(client: &Client) -> Result<()> {

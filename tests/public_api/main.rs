@@ -28,6 +28,7 @@ mod v0_1_4;
 mod v0_1_5;
 #[cfg(feature = "postgres")]
 mod v0_1_6;
+mod v0_1_7;
 mod value_types;
 
 use std::collections::HashSet;
@@ -123,6 +124,7 @@ fn check_released_api(url: String) -> TestResult {
         v0_1_1::check(&target, &a, &b).await?;
         v0_1_2::check(&target, &a, &b).await?;
         step(v0_1_4::guard_call(&a, &b)).await?;
+        step(v0_1_7::guard_call_to_completion(&a, &b)).await?;
         step(client::inspection(&target, &a, &b)).await?;
         step(client::hidden(&target, &a, &b)).await?;
         step(client::closing(&target, &a, &b)).await
