@@ -44,6 +44,7 @@ macro_rules! implement_locks {
                     match form {
                         Form::Guard => under_guard(self, name, mode, work).await,
                         Form::Call => lock().call(|_| work).await,
+                        Form::Write if matches!(mode, Mode::Read) => lock().call(|_| work).await,
                         Form::Write => lock().call_to_completion(|_| work).await,
                     }
                 }

@@ -42,6 +42,8 @@ pub enum Workload {
     Reenter,
     /// The latency from one client's release to another client's acquire.
     Handoff,
+    /// Requests for one lock arrive at random. Only the comparison has this, in its own module.
+    Arrivals,
 }
 
 #[derive(Clone, Copy)]
@@ -61,7 +63,7 @@ pub enum Form {
     Guard,
     /// `Lock::call`.
     Call,
-    /// `Lock::call_to_completion`.
+    /// `Lock::call_to_completion`, or `Lock::call` under a read lock.
     Write,
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -143,6 +144,28 @@ func handOver(lockers []locker, round time.Duration, name string) float64 {
 	return times[len(times)/2]
 }
 
+// arrivals starts a request at each of the times, in microseconds, whether or not earlier ones have ended.
+func arrivals(lockers []locker, times []string, name string) string {
+	waits := make([]time.Duration, len(times))
+	var all sync.WaitGroup
+	began := time.Now()
+	for index, text := range times {
+		micros := must(strconv.Atoi(text))
+		time.Sleep(time.Until(began.Add(time.Duration(micros) * time.Microsecond)))
+		arrived := time.Now()
+		all.Go(func() {
+			unlock := lockWithRetries(lockers[micros%len(lockers)], name)
+			waits[index] = time.Since(arrived)
+			time.Sleep(5 * time.Millisecond)
+			unlock()
+		})
+	}
+	all.Wait()
+	rate := float64(len(waits)) / time.Since(began).Seconds()
+	slices.Sort(waits)
+	return fmt.Sprint(rate, waits[len(waits)/2].Microseconds(), waits[len(waits)*99/100].Microseconds())
+}
+
 func main() {
 	lines := bufio.NewScanner(os.Stdin)
 	for lines.Scan() {
@@ -154,7 +177,9 @@ func main() {
 			lockers[at], ends[at] = open(library, "127.0.0.1:"+port)
 		}
 		round := time.Duration(millis) * time.Millisecond
-		if tasks == 0 {
+		if strings.HasPrefix(name, "arrivals") {
+			fmt.Println(arrivals(lockers, strings.Fields(lines.Text())[6:], name))
+		} else if tasks == 0 {
 			fmt.Println(handOver(lockers, round, name))
 		} else {
 			fmt.Println(sections(lockers, tasks, round, name))

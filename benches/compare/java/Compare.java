@@ -2,6 +2,8 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Scanner;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.Lock;
@@ -87,6 +89,32 @@ class Compare {
     return times.get(times.size() / 2) / 1000.0;
   }
 
+  /** Starts a request at each of the times, in microseconds, whether or not earlier ones have ended. */
+  static String arrivals(List<RedissonClient> clients, String[] times, String name) throws Exception {
+    var threads = Executors.newCachedThreadPool();
+    var requests = new ArrayList<Future<Long>>();
+    long began = System.nanoTime();
+    for (String time : times) {
+      long micros = Long.parseLong(time), due = began + micros * 1000;
+      while (System.nanoTime() < due) LockSupport.parkNanos(due - System.nanoTime());
+      var lock = clients.get((int) (micros % clients.size())).getLock(name);
+      long arrived = System.nanoTime();
+      requests.add(threads.submit(() -> {
+        lock.lock();
+        long wait = System.nanoTime() - arrived;
+        Thread.sleep(5);
+        lock.unlock();
+        return wait;
+      }));
+    }
+    var waits = new ArrayList<Long>();
+    for (var request : requests) waits.add(request.get());
+    double rate = waits.size() * 1e9 / (System.nanoTime() - began);
+    threads.shutdown();
+    waits.sort(null);
+    return rate + " " + waits.get(waits.size() / 2) / 1000 + " " + waits.get(waits.size() * 99 / 100) / 1000;
+  }
+
   public static void main(String[] words) throws Exception {
     var lines = new Scanner(System.in);
     while (lines.hasNext()) {
@@ -101,7 +129,8 @@ class Compare {
         clients.add(Redisson.create(config));
       }
       System.out.println(
-          tasks == 0 ? handOver(clients, millis, name) : sections(clients, tasks, millis, name));
+          name.startsWith("arrivals") ? arrivals(clients, lines.nextLine().trim().split(" "), name)
+              : tasks == 0 ? handOver(clients, millis, name) : sections(clients, tasks, millis, name));
       for (var client : clients) client.shutdown();
     }
     System.exit(0);

@@ -20,9 +20,12 @@ static COMPARE_AND_DELETE: LazyLock<Script> = LazyLock::new(|| {
 
 implement_locks!(released);
 
-/// The baseline: `SET NX PX`, retried every 50 ms, and released with compare-and-delete.
+/// The baseline: `SET NX PX`, retried after a pause, and released with compare-and-delete.
 #[derive(Clone)]
-pub struct SetNx<C>(pub C);
+pub struct SetNx<C> {
+    pub connection: C,
+    pub pause: Duration,
+}
 
 pub struct SetNxGuard {
     name: String,
@@ -33,7 +36,7 @@ impl<C: ConnectionLike + Clone> SetNx<C> {
     async fn query(&self, args: &[&str]) -> Result<Value> {
         let mut command = Cmd::new();
         command.arg(args);
-        Ok(command.query_async(&mut self.0.clone()).await?)
+        Ok(command.query_async(&mut self.connection.clone()).await?)
     }
 }
 
@@ -44,7 +47,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Locks for SetNx<C> {
         let token = fastrand::u64(..).to_string();
         let set = ["SET", name, &token, "NX", "PX", "30000"];
         while self.query(&set).await? == Value::Nil {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(self.pause).await;
         }
         let name = name.to_owned();
         Ok(SetNxGuard { name, token })
@@ -52,7 +55,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Locks for SetNx<C> {
 
     async fn unlock(&self, held: SetNxGuard) -> Result {
         let mut delete = COMPARE_AND_DELETE.key(&held.name);
-        Ok(delete.arg(&held.token).invoke_async(&mut self.0.clone()).await?)
+        Ok(delete.arg(&held.token).invoke_async(&mut self.connection.clone()).await?)
     }
 }
 

@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
+use crate::arrivals::Schedule;
 use crate::report::{Results, Sample};
 use crate::runner::Runner;
 use crate::support::cluster::Cluster;
 use crate::support::proxy::Proxy;
 use crate::support::server::Server;
-use crate::table::{Comparison, Library, Program, ROWS, Row, Target};
+use crate::table::{Comparison, FORMS, Library, Program, ROWS, Row, Target};
 use crate::workload::median;
 
+mod arrivals;
 mod cache;
 mod locks;
 mod measure;
@@ -30,6 +32,8 @@ mod workload;
 const RUNS: usize = 5;
 /// Short rounds flatter lockwright. Its released locks stay in the server, which slows down as it fills.
 const ROUND: Duration = Duration::from_secs(2);
+/// A 99th percentile needs several hundred requests.
+const ARRIVALS_ROUND: Duration = Duration::from_secs(5);
 const WARM_UP_ROUND: Duration = Duration::from_millis(500);
 
 type Result<T = ()> = anyhow::Result<T>;
@@ -50,7 +54,7 @@ fn compare(comparison: Comparison, row_filter: &str, library_filter: &str) -> Re
         comparison.rows().iter().filter(|row| matches(row.title, row_filter)).collect();
     let is_selected = |library: &&Library| match library_filter {
         "" => comparison == Comparison::Writes || !library.is_released(),
-        filter => matches(library.title, filter),
+        filter => matches(library.title, filter) || matches(library.id, filter),
     };
     let libraries: Vec<_> = comparison.libraries().filter(is_selected).collect();
     let mut results = Results::new(comparison);
@@ -88,6 +92,13 @@ fn run(rows: &[&Row], libraries: &[&Library], results: &mut Results) -> Result {
                 Target::Cluster => (cluster.nodes[0].port(), &cluster.nodes[..]),
             };
             let cpu_seconds = || servers.iter().map(Server::cpu_seconds).sum::<f64>();
+            let (length, schedule) = match row.load {
+                Some(load) => {
+                    let rate = results.arrival_rate(row, || Ok(load * capacity(row, port)?))?;
+                    (ARRIVALS_ROUND, Schedule::random(rate, ARRIVALS_ROUND))
+                }
+                None => (ROUND, Schedule::default()),
+            };
             // In a fixed order, one library would always follow the JVM and its background threads.
             let mut order: Vec<_> =
                 libraries.iter().filter(|library| library.workload(row).is_some()).collect();
@@ -100,9 +111,9 @@ fn run(rows: &[&Row], libraries: &[&Library], results: &mut Results) -> Result {
                 let cpu_before = cpu_seconds();
                 let runner = runners.get_mut(library.title).context("no runner")?;
                 let measured = runner
-                    .run(library, port, row, ROUND)
+                    .run(library, port, row, length, &schedule)
                     .with_context(|| format!("{}: {}", library.title, row.title))?;
-                let cycles = measured.result * ROUND.as_secs_f64();
+                let cycles = measured.result * length.as_secs_f64();
                 let server_micros = (cpu_seconds() - cpu_before) * 1e6 / cycles;
                 results.add(
                     row,
@@ -118,16 +129,23 @@ fn run(rows: &[&Row], libraries: &[&Library], results: &mut Results) -> Result {
     Ok(())
 }
 
+/// Returns how many requests a second `call_to_completion` serves while they arrive faster than that.
+fn capacity(row: &Row, port: u16) -> Result<f64> {
+    let ([_, write, _], backlog) = (&FORMS, Schedule::random(400.0, ROUND / 2));
+    Ok(Runner::start(write.program)?.run(write, port, row, ROUND, &backlog)?.result)
+}
+
 /// Runs every workload, and then continues until the JIT compiler has stopped raising the rate.
 fn warm_up(runner: &mut Runner, library: &Library, port: u16) -> Result {
+    let no_arrivals = &Schedule::default();
     for row in ROWS.iter().chain(&ROWS).filter(|row| library.workload(row).is_some()) {
-        runner.run(library, port, row, WARM_UP_ROUND)?;
+        runner.run(library, port, row, WARM_UP_ROUND, no_arrivals)?;
     }
     let started = Instant::now();
     let mut best = 0.0;
     loop {
         let rates: Vec<_> = (0..10)
-            .map(|_| Ok(runner.run(library, port, &ROWS[0], WARM_UP_ROUND)?.result))
+            .map(|_| Ok(runner.run(library, port, &ROWS[0], WARM_UP_ROUND, no_arrivals)?.result))
             .collect::<Result<_>>()?;
         let rate = median(rates);
         eprintln!("warming up {}: {rate:.0}/s", library.title);

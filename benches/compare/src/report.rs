@@ -1,12 +1,13 @@
 //! Formats the results: all of them for the terminal, and the tables that are published.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::{fmt, fs};
 
 use anyhow::Context;
 
 use crate::Result;
-use crate::table::{ALTERNATIVES, BUILDS, Comparison, FORMS, Library, Row};
+use crate::table::{ALTERNATIVES, BUILDS, Comparison, EAGER_SET_NX, FORMS, Library, Row};
 use crate::workload::Measurement;
 pub use crate::workload::median;
 
@@ -38,6 +39,8 @@ pub struct Results {
     comparison: Comparison,
     /// One per round, in the order of the runs, by the titles of the row and the library.
     samples: BTreeMap<&'static str, BTreeMap<&'static str, Vec<Sample>>>,
+    /// Requests a second, by the title of the row.
+    arrival_rates: BTreeMap<&'static str, f64>,
 }
 
 impl Results {
@@ -45,6 +48,7 @@ impl Results {
         Self {
             comparison,
             samples: BTreeMap::new(),
+            arrival_rates: BTreeMap::new(),
         }
     }
 
@@ -57,16 +61,30 @@ impl Results {
             .push(sample);
     }
 
+    /// Measures a row's rate in the first run only, so that all runs have the same load.
+    pub fn arrival_rate(
+        &mut self,
+        row: &Row,
+        measure: impl FnOnce() -> Result<f64>,
+    ) -> Result<f64> {
+        Ok(match self.arrival_rates.entry(row.title) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => *unknown.insert(measure()?.round()),
+        })
+    }
+
     /// Rewrites both pages, so that the ratios and the rates are from the same runs.
     pub fn publish(&self) -> Result {
         let published = self.comparison.libraries().filter(|library| !library.is_released());
-        let rates = self.throughput(&published.collect::<Vec<_>>());
-        replace_table(RATES_PAGE, &rates)?;
-        let ratios = match self.comparison {
-            Comparison::Guards => self.headlines(),
-            Comparison::Writes => self.write_headlines(),
-        };
-        replace_table(RATIOS_PAGE, &ratios)
+        let published: Vec<_> = published.collect();
+        replace_table(RATES_PAGE, &self.throughput(&published))?;
+        match self.comparison {
+            Comparison::Guards => replace_table(RATIOS_PAGE, &self.headlines()),
+            Comparison::Writes => {
+                replace_table(RATIOS_PAGE, &self.arrival_waits(&published))?;
+                replace_table(RATIOS_PAGE, &self.write_headlines())
+            }
+        }
     }
 
     fn headlines(&self) -> String {
@@ -87,11 +105,11 @@ impl Results {
         let ([call, write, _], [set_nx, ..]) = (&FORMS, &ALTERNATIVES);
         let columns = [
             "`call` vs `SET NX`",
-            "A write vs `SET NX`",
+            "`call_to_completion` vs `SET NX`",
             "`call` vs the fastest other library",
-            "A write vs the fastest other library",
+            "`call_to_completion` vs the fastest other library",
         ];
-        table(self.comparison, "Calls and writes", &columns, |row| {
+        table(self.comparison, "Rates", &columns, |row| {
             let baseline = |form| Some(self.speedup(row, form, set_nx)?.to_string());
             let best =
                 |form| self.speedup_over_best(row, form).map(|it| format!("{}: {it}", it.over));
@@ -102,21 +120,50 @@ impl Results {
     fn write_ratios(&self) -> String {
         let ([call, write, released], [set_nx, ..]) = (&FORMS, &ALTERNATIVES);
         let columns = ["vs `call`", "vs released", "released vs `SET NX`"];
-        let ratios = table(self.comparison, "Ratios of a write", &columns, |row| {
-            let ratio = |ours, theirs| Some(self.speedup(row, ours, theirs)?.to_string());
-            vec![
-                ratio(write, call),
-                ratio(write, released),
-                ratio(released, set_nx),
-            ]
-        });
+        let ratios = table(
+            self.comparison,
+            "Ratios of `call_to_completion`",
+            &columns,
+            |row| {
+                let ratio = |ours, theirs| Some(self.speedup(row, ours, theirs)?.to_string());
+                vec![
+                    ratio(write, call),
+                    ratio(write, released),
+                    ratio(released, set_nx),
+                ]
+            },
+        );
         [self.write_headlines(), ratios].join("\n")
+    }
+
+    /// Each cell has the medians over all runs, and the range of the 99th percentile.
+    fn arrival_waits(&self, libraries: &[&Library]) -> String {
+        let rows = || self.comparison.rows().iter().filter(|row| row.load.is_some());
+        let has_run = |library: &&&Library| rows().any(|row| self.samples(row, library).is_some());
+        let libraries: Vec<_> = libraries.iter().filter(has_run).collect();
+        let titles = libraries.iter().map(|library| library.title);
+        let columns: Vec<_> = ["Requests a second"].into_iter().chain(titles).collect();
+        let heading = "Waits in ms: median / 99th percentile";
+        table(self.comparison, heading, &columns, |row| {
+            let Some(rate) = self.arrival_rates.get(row.title) else {
+                return Vec::new();
+            };
+            let cell = |library: &&&Library| {
+                let runs = self.samples(row, library)?.iter().map(|sample| &sample.measured);
+                let p50 = median(runs.clone().map(|it| it.p50_wait_micros / 1e3));
+                let tails = runs.map(|it| it.p99_wait_micros / 1e3);
+                let lowest = tails.clone().reduce(f64::min)?;
+                let (highest, p99) = (tails.clone().reduce(f64::max)?, median(tails));
+                Some(format!("{p50:.1} / {p99:.0} ({lowest:.0} to {highest:.0})"))
+            };
+            [Some(rate.to_string())].into_iter().chain(libraries.iter().map(cell)).collect()
+        })
     }
 
     fn throughput(&self, libraries: &[&Library]) -> String {
         let heading = match self.comparison {
             Comparison::Guards => "Cycles per second, or handoff latency",
-            Comparison::Writes => "Calls and writes per second",
+            Comparison::Writes => "Critical sections per second",
         };
         self.by_library(heading, libraries, |row, samples| {
             let result = median(samples.iter().map(|sample| sample.measured.result));
@@ -157,7 +204,7 @@ impl Results {
         });
         let ratios = match self.comparison {
             Comparison::Guards => self.ratios(),
-            Comparison::Writes => self.write_ratios(),
+            Comparison::Writes => [self.arrival_waits(all), self.write_ratios()].join("\n"),
         };
         [ratios, self.throughput(all), waits, server].join("\n")
     }
@@ -191,6 +238,9 @@ impl Results {
 
     /// The ratio of a run is the median of its per-round ratios.
     fn speedup(&self, row: &Row, ours: &Library, theirs: &Library) -> Option<Speedup> {
+        if row.load.is_some() {
+            return None;
+        }
         let rounds = self.samples(row, ours)?.iter().zip(self.samples(row, theirs)?);
         let ratios: Vec<_> = rounds
             .map(|(ours, theirs)| ours.measured.result / theirs.measured.result)
@@ -211,9 +261,11 @@ impl Results {
         libraries: &[&Library],
         cell: impl Fn(&Row, &[Sample]) -> Option<String>,
     ) -> String {
-        let columns: Vec<_> = libraries.iter().map(|library| library.title).collect();
+        let libraries = libraries.iter().filter(|library| library.id != EAGER_SET_NX.id);
+        let columns: Vec<_> = libraries.clone().map(|library| library.title).collect();
         table(self.comparison, heading, &columns, |row| {
-            libraries.iter().map(|library| cell(row, self.samples(row, library)?)).collect()
+            let samples = |library| self.samples(row, library).filter(|_| row.load.is_none());
+            libraries.clone().map(|library| cell(row, samples(library)?)).collect()
         })
     }
 

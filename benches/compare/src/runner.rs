@@ -1,7 +1,8 @@
 //! A child process that runs one library.
 //!
 //! It reads `<library> <port> <clients> <tasks> <milliseconds> <workload>-<id>` lines, and answers
-//! each with the fields of a [`Measurement`]. A handoff needs only the first.
+//! each with the fields of a [`Measurement`]. A handoff needs only the first. For arrivals, the line
+//! continues with their [`Schedule`].
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -10,6 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use crate::Result;
+use crate::arrivals::Schedule;
 use crate::table::{Library, Program, Row, Target};
 use crate::workload::Measurement;
 
@@ -47,6 +49,7 @@ impl Runner {
         port: u16,
         row: &Row,
         length: Duration,
+        schedule: &Schedule,
     ) -> Result<Measurement> {
         let workload = library.workload(row).context("unsupported workload")?;
         let workload = serde_json::to_string(&workload)?.replace('"', "");
@@ -56,8 +59,8 @@ impl Runner {
         };
         // A new name each time, because cancelled tasks can leave locks held.
         let request = format!(
-            "{} {prefix}{port} {} {} {} {workload}-{:x}\n",
-            library.id(),
+            "{} {prefix}{port} {} {} {} {workload}-{:x}{schedule}\n",
+            library.id,
             row.clients,
             row.tasks,
             length.as_millis(),

@@ -13,11 +13,15 @@ pub struct Row {
     pub title: &'static str,
     pub workload: Workload,
     pub clients: usize,
-    /// The total over all clients. Zero for a handoff.
+    /// The total over all clients. Zero for a handoff, and for arrivals.
     pub tasks: usize,
     pub target: Target,
     /// The manual gives this row's ratios.
     pub is_headline: bool,
+    /// For arrivals, their rate as a share of the lock's capacity.
+    pub load: Option<f64>,
+    /// Whether `SET NX` runs, even if it has to take another kind of lock.
+    pub has_baseline: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -54,13 +58,18 @@ pub const ROWS: [Row; 19] = [
 ];
 
 /// The rows of `--writes`.
-pub const WRITE_ROWS: [Row; 6] = [
+pub const WRITE_ROWS: [Row; 11] = [
     Row::new("one lock, 4 x 32, 1 ms of work", Workload::Work, 4, 128),
     Row::new("the same, 1 ms RTT", Workload::Work, 4, 128).on(Target::DistantServer),
     Row::new("uncontended, 1 task", Workload::Fresh, 1, 1),
     Row::new("uncontended, 256 tasks", Workload::Fresh, 1, 256),
     Row::new("fair lock, 16 x 1", Workload::Fair, 16, 16),
     Row::new("re-entry", Workload::Reenter, 1, 1),
+    Row::new("95% reads, 1,000 names, 4 x 16", Workload::Mixed, 4, 64).without_baseline(),
+    Row::arrivals("50% load", 0.5),
+    Row::arrivals("90% load", 0.9),
+    Row::arrivals("50% load, 1 ms RTT", 0.5).on(Target::DistantServer),
+    Row::arrivals("90% load, 1 ms RTT", 0.9).on(Target::DistantServer),
 ];
 
 /// The process that runs a library.
@@ -73,34 +82,47 @@ pub enum Program {
 }
 
 pub struct Library {
-    /// The first word identifies the library to its runner, and its `Form` after a slash.
     pub title: &'static str,
+    /// Identifies the library to its runner, and its `Form` after a slash.
+    pub id: &'static str,
     pub program: Program,
 }
 
 pub const BUILDS: [Library; 4] = [
-    Library::new("lockwright", Program::RustWithFred),
-    Library::new("lockwright (redis)", Program::RustWithRedis),
-    Library::new("released (fred)", Program::RustWithFred),
-    Library::new("released (redis)", Program::RustWithRedis),
+    Library::new("lockwright", "lockwright", Program::RustWithFred),
+    Library::new("lockwright (redis)", "lockwright", Program::RustWithRedis),
+    Library::new("released (fred)", "released", Program::RustWithFred),
+    Library::new("released (redis)", "released", Program::RustWithRedis),
 ];
 
 /// What `--writes` runs in place of [`BUILDS`].
 pub const FORMS: [Library; 3] = [
-    Library::new("lockwright/call", Program::RustWithFred),
-    Library::new("lockwright/write", Program::RustWithFred),
-    Library::new("released/write", Program::RustWithFred),
+    Library::new("`call`", "lockwright/call", Program::RustWithFred),
+    Library::new(
+        "`call_to_completion`",
+        "lockwright/write",
+        Program::RustWithFred,
+    ),
+    Library::new(
+        "released `call_to_completion`",
+        "released/write",
+        Program::RustWithFred,
+    ),
 ];
 
 pub const ALTERNATIVES: [Library; 7] = [
-    Library::new("SET NX", Program::RustWithFred),
-    Library::new("rslock", Program::RustWithFred),
-    Library::new("distkit", Program::RustWithFred),
-    Library::new("redislock", Program::Go),
-    Library::new("redsync", Program::Go),
-    Library::new("rueidislock", Program::Go),
-    Library::new("Redisson", Program::Java),
+    Library::new("SET NX", "set-nx", Program::RustWithFred),
+    Library::new("rslock", "rslock", Program::RustWithFred),
+    Library::new("distkit", "distkit", Program::RustWithFred),
+    Library::new("redislock", "redislock", Program::Go),
+    Library::new("redsync", "redsync", Program::Go),
+    Library::new("rueidislock", "rueidislock", Program::Go),
+    Library::new("Redisson", "Redisson", Program::Java),
 ];
+
+/// The baseline for arrivals, where the usual pause of 50 ms would be no match.
+pub const EAGER_SET_NX: Library =
+    Library::new("SET NX every 5 ms", "eager-set-nx", Program::RustWithFred);
 
 impl Comparison {
     pub fn rows(self) -> &'static [Row] {
@@ -115,7 +137,8 @@ impl Comparison {
             Self::Guards => &BUILDS,
             Self::Writes => &FORMS,
         };
-        ours.iter().chain(&ALTERNATIVES)
+        let eager = (self == Self::Writes).then_some(&EAGER_SET_NX);
+        ours.iter().chain(eager).chain(&ALTERNATIVES)
     }
 }
 
@@ -128,6 +151,22 @@ impl Row {
             tasks,
             target: Target::Server,
             is_headline: false,
+            load: None,
+            has_baseline: true,
+        }
+    }
+
+    const fn arrivals(title: &'static str, load: f64) -> Self {
+        Self {
+            load: Some(load),
+            ..Self::new(title, Workload::Arrivals, 4, 0)
+        }
+    }
+
+    const fn without_baseline(self) -> Self {
+        Self {
+            has_baseline: false,
+            ..self
         }
     }
 
@@ -153,32 +192,33 @@ impl Row {
 }
 
 impl Library {
-    const fn new(title: &'static str, program: Program) -> Self {
-        Self { title, program }
-    }
-
-    pub fn id(&self) -> &'static str {
-        self.title.split(' ').next().unwrap_or_default()
+    const fn new(title: &'static str, id: &'static str, program: Program) -> Self {
+        Self { title, id, program }
     }
 
     pub fn is_released(&self) -> bool {
-        self.title.starts_with("released")
+        self.id.starts_with("released")
     }
 
     pub fn is_alternative(&self) -> bool {
-        !self.title.starts_with("lockwright") && !self.is_released()
+        !self.id.starts_with("lockwright") && !self.is_released()
     }
 
     /// Returns what the library runs in a row, if anything.
     pub fn workload(&self, row: &Row) -> Option<Workload> {
         let is_ours = !self.is_alternative();
-        let is_baseline = self.id() == "SET";
-        let has_every_kind = is_ours || self.id() == "Redisson";
+        let is_baseline = self.id == "set-nx";
+        let has_every_kind = is_ours || self.id == "Redisson";
         let is_supported = match row.workload {
+            // These are the libraries that do not poll.
+            Workload::Arrivals => {
+                is_ours || matches!(self.id, "eager-set-nx" | "rueidislock" | "Redisson")
+            }
+            _ if self.id == EAGER_SET_NX.id || (is_baseline && !row.has_baseline) => false,
             _ if row.target == Target::Cluster => is_ours || is_baseline,
             // The baseline has no read lock, so each of its tasks gets an uncontended one.
             Workload::Read | Workload::Mixed if is_baseline => return Some(Workload::Fresh),
-            Workload::Read | Workload::Mixed => has_every_kind || self.id() == "distkit",
+            Workload::Read | Workload::Mixed => has_every_kind || self.id == "distkit",
             Workload::Dropped => is_ours || is_baseline,
             Workload::With | Workload::Permits => is_ours,
             Workload::Fair | Workload::Reenter => has_every_kind,
