@@ -24,13 +24,13 @@ use crate::support::time::{eventually, with_timeout};
 /// Lock names are untrusted input.
 const MARKUP_NAME: &str = "<img src=x>";
 
-struct Dashboard {
+pub struct Dashboard {
     process: Running,
     port: u16,
 }
 
 impl Dashboard {
-    async fn start(url: &str) -> Result<Self> {
+    pub async fn start(url: &str) -> Result<Self> {
         Self::start_on(url, "127.0.0.1:0").await
     }
 
@@ -50,7 +50,7 @@ impl Dashboard {
         self.process.line.split_once("?token=").expect("a token in the URL").1
     }
 
-    async fn open(&self, path: &str) -> Result<Browser> {
+    pub async fn open(&self, path: &str) -> Result<Browser> {
         Browser::open(&format!("http://127.0.0.1:{}{path}", self.port)).await
     }
 }
@@ -219,8 +219,9 @@ async fn scans_and_renders_many_locks_incrementally() -> Result {
     let dashboard = Dashboard::start(&server.url()).await?;
     // Renewals would compete with the browser, and count as script calls.
     let client = Client::connect(server.url() + "?lease=1h").await?;
+    // Names without a colon are not folded, so each has a row.
     let acquire_batch =
-        |batch| client.lock_all((0..100).map(|n| format!("cart:{batch}:{n}"))).lock();
+        |batch| client.lock_all((0..100).map(|n| format!("cart-{batch}-{n}"))).lock();
     let _guards = try_join_all((0..100).map(acquire_batch)).await?;
     let calls_before = server.script_calls();
 

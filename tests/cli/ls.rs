@@ -35,7 +35,14 @@ async fn watch_works_in_a_terminal_of_unknown_size() -> Result {
     terminal.wait_for("code 130").await
 }
 
-async fn list(fixture: &Fixture, pattern: &str) -> Result<Value> {
+/// Returns the rows of the table without its heading, with single spaces between the words.
+pub async fn rows(fixture: &Fixture, args: &str) -> Result<Vec<String>> {
+    let outcome = fixture.run(args).await?;
+    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    Ok(outcome.assert_code(0).stdout.lines().skip(1).map(words).collect())
+}
+
+pub async fn list(fixture: &Fixture, pattern: &str) -> Result<Value> {
     let outcome = fixture.run(&format!("ls {pattern} --json")).await?;
     Ok(serde_json::from_str(&outcome.stdout)?)
 }
@@ -136,11 +143,9 @@ async fn groups_cache_entries_but_lists_each_in_json() -> Result {
     single.get(async { Ok::<_, LockError>(0) }).await?;
     let _guard = fixture.client.lock("job").label("<b>\u{1b}").await?;
 
-    let outcome = fixture.run("ls").await?;
-    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    let lines: Vec<_> = outcome.stdout.lines().map(words).collect();
+    let lines = rows(&fixture, "ls").await?;
     assert!(
-        lines[1].starts_with(r#"job web-3 "<b>\u{1b}" holds"#),
+        lines[0].starts_with(r#"job web-3 "<b>\u{1b}" holds"#),
         "{lines:?}"
     );
     let groups = [
@@ -148,7 +153,7 @@ async fn groups_cache_entries_but_lists_each_in_json() -> Result {
         "eu:prices:* web-3 caches 120 keys",
         "old:* web-3 reads 120 keys",
     ];
-    assert_eq!(lines[2..], groups);
+    assert_eq!(lines[1..], groups);
 
     let locks = list(&fixture, "eu:prices:*").await?;
     assert_eq!(locks.as_array().map(Vec::len), Some(120));

@@ -9,6 +9,7 @@ mod harness;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod batches;
 mod dashboard;
 mod dead_hosts;
 mod doctor;
@@ -25,6 +26,7 @@ mod run_flock;
 mod run_jobs;
 mod run_service;
 mod slots;
+mod standbys;
 
 const MILLI: Duration = Duration::from_millis(1);
 

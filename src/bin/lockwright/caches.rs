@@ -64,7 +64,7 @@ pub fn group(reports: &[Report]) -> Grouped<'_> {
     }
 }
 
-fn is_internal(report: &Report) -> bool {
+pub fn is_internal(report: &Report) -> bool {
     [VOLUME_PREFIX, GENERATION_PREFIX]
         .iter()
         .any(|prefix| report.lock.name.starts_with(prefix))

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use crate::analysis::{self, Analysis, Analyzer, Status};
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, CLEAR_SCREEN, Format, WRAP_OFF, WRAP_ON};
+use crate::table::Batches;
 use crate::{backend, table};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,6 +22,9 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
 /// A cache's entries share one row, and its `lockwright:volume:*` and `lockwright:cache:*` locks
 /// are omitted, unless they have waiters. On Redlock, etcd and ZooKeeper, where entries look like
 /// read locks, 100 or more with the same prefix up to a colon share a row.
+///
+/// Four or more exclusive locks with the same holder and prefix, as from one `write_all`, also
+/// share a row. Pass that row's pattern to list each of them.
 #[derive(clap::Args)]
 pub struct Ls {
     /// Show only locks whose names match, such as 'order:*'
@@ -49,12 +53,20 @@ impl Ls {
             let message = format!("no active lock matches {:?} in {place}", self.pattern);
             return Err(CliError::new(exit::FAILURE, message));
         }
-        table::print(&analysis, format);
+        table::print(&analysis, format, self.batches());
         Ok(if analysis.reports.is_empty() {
             exit::FAILURE
         } else {
             exit::SUCCESS
         })
+    }
+
+    fn batches(&self) -> Batches {
+        if self.pattern == "*" {
+            Batches::Folded
+        } else {
+            Batches::Listed
+        }
     }
 
     async fn scan(&self, client: &Client, analyzer: &mut Analyzer) -> Result<Analysis, LockError> {
@@ -70,6 +82,7 @@ impl Ls {
         analysis
             .deadlocks
             .retain(|it| it.cycle.iter().any(|step| names.contains(&step.holds)));
+        analysis::find_standbys(client, &mut analysis.reports).await;
         Ok(analysis)
     }
 
@@ -113,13 +126,13 @@ impl Ls {
         match output::terminal_height() {
             Some(height) if format == Format::Text => {
                 let text = match locks {
-                    Ok(locks) => table::render(&locks),
+                    Ok(locks) => table::render(&locks, self.batches()),
                     Err(error) => output::escape_controls(&error.to_string()) + "\n",
                 };
                 let text = truncate_to_height(text, height);
                 output::stdout(&format!("{CLEAR_SCREEN}{WRAP_OFF}{text}{WRAP_ON}"));
             }
-            _ => table::print(&locks?, format),
+            _ => table::print(&locks?, format, self.batches()),
         }
         Ok(())
     }

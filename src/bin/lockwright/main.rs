@@ -23,6 +23,7 @@ use run_unsupported::Run;
 
 mod analysis;
 mod backend;
+mod batches;
 mod caches;
 mod dashboard;
 mod doctor;

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use lockwright::Client;
 use lockwright::cli_support::find_lock;
 
-use crate::analysis::Analyzer;
+use crate::analysis::{Analyzer, find_standbys};
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, Format};
 use crate::{holders, table};
@@ -33,7 +33,8 @@ impl Release {
             .await?
             .filter(|lock| !lock.holders.is_empty())
             .ok_or_else(|| not_released("is not held"))?;
-        let analysis = Analyzer::default().analyze(vec![lock.clone()], SystemTime::now());
+        let mut analysis = Analyzer::default().analyze(vec![lock.clone()], SystemTime::now());
+        find_standbys(&client, &mut analysis.reports).await;
         match format {
             Format::Text => output::stdout(&table::render_lock(&analysis.reports[0])),
             Format::Json => output::json(&analysis.reports),

@@ -1,8 +1,11 @@
 //! The table of holders and waiters that `ls` and `release` print.
 
+use std::collections::{BTreeMap, HashSet};
+
 use lockwright::TicketInfo;
 
 use crate::analysis::{Analysis, Deadlock, Report, Status};
+use crate::batches::{self, Batch};
 use crate::caches::{self, Group};
 use crate::output::{self, Format};
 use crate::{duration, holders};
@@ -15,17 +18,38 @@ const MAX_COLUMN_WIDTH: usize = 60;
 
 type Row = [String; HEADER.len()];
 
-pub fn print(analysis: &Analysis, format: Format) {
+/// Whether the locks of a [`Batch`] share their rows.
+#[derive(Clone, Copy)]
+pub enum Batches {
+    Folded,
+    Listed,
+}
+
+#[derive(Clone, Copy)]
+enum Role {
+    Holder,
+    Waiter,
+}
+
+pub fn print(analysis: &Analysis, format: Format, batches: Batches) {
     match format {
-        Format::Text => output::stdout(&render(analysis)),
+        Format::Text => output::stdout(&render(analysis, batches)),
         Format::Json => output::json(&analysis.reports),
     }
 }
 
 /// Renders one row per holder, waiter and cache, and then explains each deadlock.
-pub fn render(analysis: &Analysis) -> String {
+pub fn render(analysis: &Analysis, batches: Batches) -> String {
     let grouped = caches::group(&analysis.reports);
-    let rows = grouped.locks.iter().flat_map(|report| lock_rows(report));
+    let batches = match batches {
+        Batches::Folded => batches::find(&grouped.locks),
+        Batches::Listed => Vec::new(),
+    };
+    let folded: HashSet<_> =
+        batches.iter().flat_map(|it| &it.locks).map(|it| &it.lock.name).collect();
+    let listed = grouped.locks.iter().filter(|report| !folded.contains(&report.lock.name));
+    let rows = listed.flat_map(|report| lock_rows(report));
+    let rows = rows.chain(batches.iter().flat_map(batch_rows));
     let table = align(HEADER, rows.chain(grouped.groups.iter().map(group_row)));
     table + &analysis.deadlocks.iter().map(explain).collect::<String>()
 }
@@ -59,7 +83,7 @@ pub fn align<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [Stri
 }
 
 fn lock_rows(report: &Report) -> impl Iterator<Item = Row> {
-    let holds = report.lock.holders.iter().map(|it| row(report, it, "holds"));
+    let holds = report.lock.holders.iter().map(|it| row(report, it, Role::Holder));
     let pause = report.lock.is_paused.then(|| {
         let mut row = Row::default();
         row[0] = output::escape_controls(&report.lock.name);
@@ -69,11 +93,15 @@ fn lock_rows(report: &Report) -> impl Iterator<Item = Row> {
     pause
         .into_iter()
         .chain(holds)
-        .chain(report.lock.waiters.iter().map(|it| row(report, it, "waits")))
+        .chain(report.lock.waiters.iter().map(|it| row(report, it, Role::Waiter)))
 }
 
-fn row(report: &Report, ticket: &TicketInfo, state: &str) -> Row {
+fn row(report: &Report, ticket: &TicketInfo, role: Role) -> Row {
     let lock = &report.lock;
+    let state = match role {
+        Role::Holder => "holds",
+        Role::Waiter => "waits",
+    };
     let state = if caches::cache_of(lock, ticket).is_some() {
         format!("{state} (cache)")
     } else if ticket.is_read {
@@ -83,11 +111,10 @@ fn row(report: &Report, ticket: &TicketInfo, state: &str) -> Row {
     } else {
         format!("{state} {} of {}", ticket.permits, lock.permits)
     };
-    let status = match report.status {
-        Some(Status::Deadlock) => "deadlock",
-        Some(Status::Unresponsive) => "holder unresponsive",
-        Some(Status::Stalled) => "stalled",
-        None => "",
+    let status = match role {
+        Role::Holder if report.has_standbys => "running",
+        Role::Waiter if report.has_standbys => "standby",
+        _ => describe_status(report.status),
     };
     [
         output::escape_controls(&lock.name),
@@ -97,6 +124,49 @@ fn row(report: &Report, ticket: &TicketInfo, state: &str) -> Row {
         ticket.left.map(duration::format).unwrap_or_default(),
         status.to_owned(),
     ]
+}
+
+fn describe_status(status: Option<Status>) -> &'static str {
+    match status {
+        Some(Status::Deadlock) => "deadlock",
+        Some(Status::Unresponsive) => "holder unresponsive",
+        Some(Status::Stalled) => "stalled",
+        None => "",
+    }
+}
+
+/// Returns a row for the holder, and one for each client that waits. A row shows the longest
+/// duration and the shortest lease of its tickets.
+fn batch_rows(batch: &Batch) -> Vec<Row> {
+    let row = |client: String, state: String, tickets: &[&TicketInfo]| {
+        let durations = tickets.iter().filter_map(|it| it.since.elapsed().ok());
+        let lease = tickets.iter().filter_map(|it| it.left).min();
+        [
+            output::escape_controls(&batch.pattern),
+            client,
+            state,
+            duration::format(durations.max().unwrap_or_default()),
+            lease.map(duration::format).unwrap_or_default(),
+            describe_status(batch.status()).to_owned(),
+        ]
+    };
+    let holds: Vec<_> = batch.holders().collect();
+    let state = format!("holds {} locks", holds.len());
+    let mut rows = vec![row(holders::describe(holds[0]), state, &holds)];
+
+    let mut waits = BTreeMap::<_, Vec<_>>::new();
+    for waiter in batch.waiters() {
+        waits.entry(&waiter.client).or_default().push(waiter);
+    }
+    for (client, tickets) in waits {
+        let is_awaited = |it: &&&Report| it.lock.waiters.iter().any(|it| it.client == *client);
+        let state = match batch.locks.iter().filter(is_awaited).count() {
+            1 => "waits for 1 lock".to_owned(),
+            count => format!("waits for {count} locks"),
+        };
+        rows.push(row(holders::name_in(client), state, &tickets));
+    }
+    rows
 }
 
 fn group_row(group: &Group) -> Row {

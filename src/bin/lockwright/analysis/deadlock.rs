@@ -32,8 +32,9 @@ pub struct Step {
     pub waits_for: String,
 }
 
+/// Who holds or waits with a ticket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Actor<'a> {
+pub enum Actor<'a> {
     /// The owner's fingerprint.
     Owner(u64),
     Task {
@@ -45,7 +46,7 @@ enum Actor<'a> {
 }
 
 impl<'a> Actor<'a> {
-    fn of(ticket: &'a TicketInfo) -> Self {
+    pub fn of(ticket: &'a TicketInfo) -> Self {
         match &ticket.owner {
             Some(owner) => Self::Owner(lineage::fingerprint(owner)),
             None => Self::Task {

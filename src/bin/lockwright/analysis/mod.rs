@@ -1,7 +1,7 @@
 //! Finds the locks that are stuck, for `ls` and the dashboard.
 //!
 //! Start with [`Analyzer::analyze`]. [`deadlock`] finds cycles in one scan, and [`leases`] compares
-//! consecutive scans.
+//! consecutive scans. [`standbys`] then tells a running scheduled job from a stalled queue.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
@@ -9,12 +9,14 @@ use std::time::{Duration, SystemTime};
 use lockwright::{LockInfo, TicketInfo};
 use serde::Serialize;
 
-pub use self::deadlock::Deadlock;
+pub use self::deadlock::{Actor, Deadlock};
 use self::leases::Leases;
+pub use self::standbys::find_standbys;
 use crate::{caches, holders};
 
 mod deadlock;
 mod leases;
+mod standbys;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +24,7 @@ mod tests;
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// From the most serious. The names are JSON values.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
     Deadlock,
@@ -38,6 +40,20 @@ pub struct Report {
     pub status: Option<Status>,
     /// The cache that the lock is an entry of.
     pub cache: Option<String>,
+    /// Whether the holder runs a scheduled job, for which the waiters stand by. That is healthy even
+    /// if `status` is `Stalled`, which scripts have always seen for such a lock.
+    pub has_standbys: bool,
+}
+
+impl Report {
+    /// Returns the holder, if it excludes all others and its client is still using the lock.
+    pub fn sole_holder(&self) -> Option<&TicketInfo> {
+        let [holder] = &self.lock.holders[..] else {
+            return None;
+        };
+        let is_exclusive = self.lock.permits == 1 && !holder.is_read;
+        (is_exclusive && is_renewed(&self.lock, holder)).then_some(holder)
+    }
 }
 
 #[derive(Default)]
@@ -70,6 +86,7 @@ impl Analyzer {
             let cache = lock.holders.iter().find_map(|holder| caches::cache_of(&lock, holder));
             Report {
                 cache: cache.map(str::to_owned),
+                has_standbys: false,
                 status,
                 lock,
             }

@@ -9,7 +9,7 @@ use lockwright::{Client, LockError};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::analysis::{Analysis, Analyzer};
+use crate::analysis::{Analysis, Analyzer, find_standbys};
 
 /// The snapshot is discarded after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,12 +61,16 @@ async fn poll(client: Client, demand: Arc<Notify>, latest: watch::Sender<Option<
         }
         let started = Instant::now();
         let locks = client.inspect("*").await;
-        let pause = match locks {
+        let taken_at = SystemTime::now();
+        let mut analysis = locks.map(|locks| analyzer.analyze(locks, taken_at));
+        if let Ok(analysis) = &mut analysis {
+            find_standbys(&client, &mut analysis.reports).await;
+        }
+        let pause = match analysis {
             Ok(_) => MIN_PAUSE.max(PAUSE_FACTOR * started.elapsed()),
             Err(_) => MIN_PAUSE,
         };
-        let taken_at = SystemTime::now();
-        let analysis = locks.map(|locks| Arc::new(analyzer.analyze(locks, taken_at)));
+        let analysis = analysis.map(Arc::new);
         latest.send_replace(Some(Snapshot { analysis, taken_at }));
         sleep(pause).await;
     }

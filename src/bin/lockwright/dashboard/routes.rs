@@ -20,6 +20,7 @@ use super::owners::OwnerIds;
 use super::poller::Poller;
 use super::trend::Trend;
 use crate::analysis::{Deadlock, Report};
+use crate::batches::{self, Batch};
 use crate::caches::{self, Group, Grouped};
 use crate::holders;
 use crate::slots::Job;
@@ -68,6 +69,8 @@ struct LocksResponse<'a> {
     /// By ticket.
     owner_ids: BTreeMap<&'a str, String>,
     groups: Vec<Group<'a>>,
+    /// Their locks are in `locks` too.
+    batches: Vec<Batch<'a>>,
     deadlocks: &'a [Deadlock],
 }
 
@@ -91,6 +94,7 @@ async fn list(state: Arc<AppState>, group: fn(&[Report]) -> Grouped) -> Result<R
         owner_ids: state.owner_ids.by_ticket(&locks),
         read_only: state.read_only,
         trends: handoffs::trends(&handoffs),
+        batches: batches::find(&locks),
         handoffs,
         locks,
         groups,

@@ -5,7 +5,7 @@ const MOST = 200       // so many are listed of a long queue
 const SHORT = 10_000    // shorter waits do not decide the order of the rows
 const STATES = { deadlock: 'dead', unresponsive: 'silent', stalled: 'still' } // the server's statuses as CSS classes
 const TRENDS = { growing: '↗ growing', falling: '↘ falling', steady: '→ steady' }
-const WORDS = { dead: 'Deadlock', silent: 'Holder unresponsive', still: 'Stalled' }
+const WORDS = { dead: 'Deadlock', silent: 'Holder unresponsive', still: 'Stalled', good: 'Running' }
 
 const $ = (what, within = document) => within.querySelector(what)
 const CONTROLS = /(?!\n)[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/gu
@@ -30,7 +30,7 @@ function span(ms) {
 
 // ---- What the server said, and what it means ----
 
-let now = 0, locks = new Map, waits = new Map, names = new Map, groups = [], circles = [], past = [], trends = [], heard = 0, lost = '', server = '', age = 0
+let now = 0, locks = new Map, waits = new Map, names = new Map, groups = [], batches = [], circles = [], past = [], trends = [], heard = 0, lost = '', server = '', age = 0
 let readOnly = false, ownerIds = {}, jobs = [], jobsError = ''
 const opened = Date.now()
 const normal = new Set(JSON.parse(localStorage.getItem('lockwright normal') ?? '[]'))
@@ -55,10 +55,10 @@ function take(data) {
     lock.queue = lock.waiters.map(someone)
     lock.first = Infinity                           // since when the longest wait lasts
     lock.moved = 0                                  // when it was last handed over
-    lock.state = lock.status === 'stalled' && normal.has(lock.name) ? '' : STATES[lock.status] ?? ''
+    lock.state = lock.has_standbys || lock.status === 'stalled' && normal.has(lock.name) ? '' : STATES[lock.status] ?? ''
     for (const hold of lock.holds) if (hold.since > lock.moved) lock.moved = hold.since
     for (const wait of lock.queue) {
-      if (wait.since < lock.first) lock.first = wait.since
+      if (wait.since < lock.first && !lock.has_standbys) lock.first = wait.since
       waits.get(wait.actor)?.push(lock) ?? waits.set(wait.actor, [lock])
     }
   }
@@ -73,6 +73,27 @@ function take(data) {
     const holds = Object.entries(group.clients).map(([id, keys]) => ({ client: shortName(id), keys }))
     locks.set(group.row = name, { name, group, holds, queue: [], permits: 1, first: Infinity, state: '' })
   }
+  batches = data.batches.map(fold)
+}
+
+/// Adds the one row of a batch. Its locks have no rows unless they are searched for, but can be opened.
+function fold({ pattern, locks: memberNames }) {
+  const members = memberNames.map(name => locks.get(name)), { status } = members[0]
+  const least = values => values.reduce((a, b) => Math.min(a, b)), holds = members.map(lock => lock.holds[0])
+  let name = `${pattern} (batch)`                   // without the holder, so that the next write keeps the row
+  for (let n = 2; locks.has(name); n++) name = `${pattern} (batch ${n})`
+  if (status === 'stalled' && normal.has(name)) for (const lock of members) lock.state = ''
+  const batch = {
+    name, title: pattern, members, permits: 1,
+    holds: [{ ...holds[0], ticket: undefined, since: least(holds.map(hold => hold.since)), until: least(holds.map(hold => hold.until)) }],
+    queue: members.flatMap(lock => lock.queue).sort((a, b) => a.since - b.since),
+    first: least(members.map(lock => lock.first)),
+    moved: least(members.map(lock => lock.moved)),
+    state: members.find(lock => lock.state)?.state ?? '',
+  }
+  for (const lock of members) lock.batch = batch
+  locks.set(name, batch)
+  return batch
 }
 
 const shortName = client => client.replace(/-[0-9a-f]{16}(\/kept)?$/, '')
@@ -106,6 +127,8 @@ function reader(tickets) {
   }
 }
 
+const titleOf = name => locks.get(name)?.title ?? name
+const markOf = lock => lock?.has_standbys ? 'good' : lock?.state ?? ''
 const count = lock => lock.holds.length
 const queued = lock => lock.queue.length
 const used = lock => lock.holds.reduce((sum, hold) => sum + (hold.permits ?? 1), 0)
@@ -116,6 +139,7 @@ const beyond = (lock, { actor }) => waits.get(actor)?.find(other =>
 
 function holder(lock) {
   if (lock.group) return `${keysOf(lock.group)} · ${count(lock) > 1 ? many(count(lock), 'client') : lock.holds[0].client}`
+  if (lock.members) return `${many(lock.members.length, 'lock')} · ${labelled(lock.holds[0])}`
   if (lock.is_paused) return `paused · ${used(lock)} of ${lock.permits}`
   if (lock.permits > 1) return `${used(lock)} of ${lock.permits}`
   if (count(lock) > 1) return many(count(lock), 'reader')
@@ -128,9 +152,14 @@ function holder(lock) {
 function drawTop() {
   const tally = { dead: 0, silent: 0, still: 0 }
   const sick = []
-  let waiters = 0
-  for (const lock of locks.values()) { if (lock.state) { tally[lock.state]++; sick.push(lock) } waiters += queued(lock) }
-  const wrong = sick.length, names = sick.sort((a, b) => a.first - b.first).slice(0, 3).map(lock => lock.name).join(', ')
+  let waiters = 0, standbys = 0, wrong = 0
+  for (const lock of locks.values()) {
+    if (lock.state && !lock.batch) sick.push(lock)
+    if (lock.members) continue                      // its locks count for themselves
+    if (lock.state) { tally[lock.state]++; wrong++ }
+    if (lock.has_standbys) standbys += queued(lock); else waiters += queued(lock)
+  }
+  const names = sick.sort((a, b) => a.first - b.first).slice(0, 3).map(lock => titleOf(lock.name)).join(', ')
   const stopped = jobs.filter(job => job.status === 'future')
   const worst = lost ? 'lost' : Object.keys(tally).find(kind => tally[kind]) ?? (stopped.length ? 'still' : 'good')
   const time = new Date(heard || opened).toLocaleTimeString('en-GB')
@@ -138,14 +167,14 @@ function drawTop() {
     : circles.length ? (circles.length > 1 ? `${circles.length} deadlocks` : 'Deadlock')
     : wrong ? `${many(wrong, 'lock')} to check` : stopped.length ? `${many(stopped.length, 'scheduled job')} stopped` : 'Nothing is stuck'
   const keys = is_cache => groups.reduce((sum, group) => sum + (group.is_cache === is_cache ? group.keys : 0), 0)
-  const totals = locks.size ? `${many(locks.size - groups.length + keys(false), 'lock')} held, ${many(waiters, 'waiter')}` +
-    (keys(true) ? `, ${many(keys(true), 'cached key')}` : '') : ''
+  const totals = locks.size ? `${many(locks.size - groups.length - batches.length + keys(false), 'lock')} held, ${many(waiters, 'waiter')}` +
+    (standbys ? `, ${standbys} on standby` : '') + (keys(true) ? `, ${many(keys(true), 'cached key')}` : '') : ''
   put($('#verdict span'), title)
   icon($('#verdict svg'), worst)
   put($('#brief span'), title)
   icon($('#brief svg'), worst)
   $('#verdict').className = $('#brief').className = worst === 'lost' ? 'dead' : worst
-  put($('#why'), lost ? lost + (heard ? '\nShowing the last known state.' : '') : circles.length ? story(circles[0]) : wrong ? names + (wrong > 3 ? ` and ${wrong - 3} more` : '') : totals)
+  put($('#why'), lost ? lost + (heard ? '\nShowing the last known state.' : '') : circles.length ? story(circles[0]) : wrong ? names + (sick.length > 3 ? ` and ${sick.length - 3} more` : '') : totals)
   put($('#verdict small'), lost ? span(Date.now() - (heard || opened)) : circles.length ? span(now - circles[0].since) : '')
   put($('#server'), server + (readOnly ? ' (read-only)' : '') + (age > 5000 ? `, ${span(age)} ago` : '') + (wrong && !lost ? ` · ${totals}` : ''))
   document.title = (worst === 'good' ? '' : title + ' · ') + 'lockwright'
@@ -256,9 +285,11 @@ const among = clients => clients.map(labelled).find(has)
 
 function arrange() {
   sought = find.value.trim().toLowerCase()
-  const some = [...locks.values()].filter(lock => (!only || lock.state === only) && (has(lock.name) || lock.group && lock.group.pattern !== lock.group.name && sought.startsWith(lock.group.name.toLowerCase() + ':') || among(lock.holds) || among(lock.queue)))
-  // What is wrong, then long waits, the longest first. The rest by name, so that it stays where it is.
-  const rank = new Map(some.map(lock => [lock, lock.state ? lock.first - 1e15 : now - lock.first >= SHORT ? lock.first : now - lock.first >= 1000 ? 1e15 : 2e15]))
+  const matches = lock => lock.batch ? has(lock.name) && !has(lock.batch.name)
+    : has(lock.name) || lock.group && lock.group.pattern !== lock.group.name && sought.startsWith(lock.group.name.toLowerCase() + ':') || among(lock.holds) || among(lock.queue)
+  const some = [...locks.values()].filter(lock => (!only || lock.state === only) && matches(lock))
+  // What is wrong, then long waits, the longest first, then short waits and running jobs. The rest by name, so that it stays where it is.
+  const rank = new Map(some.map(lock => [lock, lock.state ? lock.first - 1e15 : now - lock.first >= SHORT ? lock.first : now - lock.first >= 1000 || lock.has_standbys ? 1e15 : 2e15]))
   order = some.sort((a, b) => rank.get(a) - rank.get(b) || (a.name < b.name ? -1 : 1)).map(lock => lock.name)
   settled = performance.now()
 }
@@ -305,7 +336,7 @@ function drawRow(row, name, i, y) {
   const lock = locks.get(name), { parts } = row, state = lock?.state ?? ''
   if (row.y !== y) row.style.transform = `translateY(${row.y = y}px)`
   if (row.name !== name) parts.name.title = printable(row.name = name)
-  put(parts.name, name)
+  put(parts.name, titleOf(name))
   const chosen = String(name === at)
   if (row.chosen !== chosen) row.setAttribute('aria-selected', row.chosen = chosen)
   if (chosen === 'true') list.setAttribute('aria-activedescendant', row.id)
@@ -313,19 +344,20 @@ function drawRow(row, name, i, y) {
   if (row.of !== order.length) row.setAttribute('aria-setsize', row.of = order.length)
   row.classList.toggle('gone', !lock)
   row.classList.toggle('last', !!state && !locks.get(order[i + 1])?.state)
-  parts.tag.hidden = !state
-  if (state) {
-    parts.tag.className = 'tag ' + state
-    icon(parts.tag.children[0], state)
-    put(parts.tag.children[1], WORDS[state] + (state === 'silent' ? `, expires in ${span(ends(lock))}` : ''))
+  const mark = markOf(lock)
+  parts.tag.hidden = !mark
+  if (mark) {
+    parts.tag.className = 'tag ' + mark
+    icon(parts.tag.children[0], mark)
+    put(parts.tag.children[1], WORDS[mark] + (state === 'silent' ? `, expires in ${span(ends(lock))}` : ''))
   }
   const hold = lock?.holds[0], next = lock?.holds.length === 1 && beyond(lock, hold)
-  put(parts.wait, lock?.queue.length ? span(now - lock.first) : '')
+  put(parts.wait, lock?.queue.length && !lock.has_standbys ? span(now - lock.first) : '')
   parts.wait.classList.toggle('soft', !lock || now - lock.first < SHORT)
   put(parts.by, lock ? holder(lock) : 'free')
   const waiter = lock && sought && among(lock.queue)
   const found = lock && sought && !has(name) && !has(holder(lock)) && (among(lock.holds) ?? (waiter && waiter + ' waits'))
-  put(parts.then, found ? ` · ${found}` : next ? ` waits for ${next.name}` : '')
+  put(parts.then, found ? ` · ${found}` : next ? ` waits for ${next.name}` : lock?.has_standbys ? ` · ${queued(lock)} on standby` : '')
   put(parts.held, hold && !lock.group ? span(now - Math.min(...lock.holds.map(hold => hold.since))) : '')
   const [n, held, free, queue] = parts.line.children
   put(n, lock && queued(lock) ? queued(lock).toLocaleString('en') : '')
@@ -359,8 +391,8 @@ function drawLock() {
   panel.hidden = !name
   document.documentElement.classList.toggle('open', !!name)
   if (!name) return
-  const state = lock?.state ?? '', box = $('#state'), usual = normal.has(name)
-  put($('h2', panel), name)
+  const state = markOf(lock), box = $('#state'), usual = normal.has(name)
+  put($('h2', panel), titleOf(name))
   box.hidden = !state && !usual
   box.className = state
   icon($('svg', box), state || 'good')
@@ -369,6 +401,7 @@ function drawLock() {
     dead: () => `${story(lock.circle)} Release one of these locks to break the deadlock.`,
     silent: () => `Its lease is no longer renewed. The lock expires in ${span(ends(lock))}.`,
     still: () => `The lock has waiters, and its holder has not changed for ${span(now - lock.moved)}.`,
+    good: () => 'This is a scheduled job. If it fails, a standby host takes over.',
   }[state]?.() ?? '')
   drawRing($('#ring'), lock?.circle)
   $('#fine').hidden = state !== 'still' && !usual
@@ -385,7 +418,7 @@ function drawLock() {
     put(row.children[0], labelled(hold))
     put(row.children[1], lock.group ? many(hold.keys, 'key') : span(now - hold.since))
     row.children[2].tickets = [hold.ticket]
-    row.children[2].hidden = readOnly || shared || !!lock.group
+    row.children[2].hidden = readOnly || shared || !hold.ticket
     row.title = printable(hold.ticket ?? '')
     row.children[2].setAttribute('aria-label', `Release ${printable(hold.client)}`)
     const lease = hold.until ? `${hold.kept ? 'kept for' : 'lease'} ${span(hold.until - now)}` : hold.kept && 'kept'
@@ -393,6 +426,7 @@ function drawLock() {
     put(other, next?.name ?? '')
     if (next) other.href = link(next.name); else other.removeAttribute('href')
   })
+  put($('#waiting'), lock?.has_standbys ? 'On standby' : 'Queue')
   put(queue, lock && queued(lock) ? String(queued(lock)) : 'none')
   const mixed = lock?.holds.concat(lock.queue).some(one => one.read)
   fit($('#queue'), lock?.queue.slice(0, MOST) ?? [], () => make('li', '<span class="soft"></span><span class="cut"></span><span class="soft"></span><span></span>'), (row, wait, i) => {
@@ -402,7 +436,20 @@ function drawLock() {
     put(row.children[3], span(now - wait.since))
   })
   put($('#more'), lock && queued(lock) > MOST ? `and ${(queued(lock) - MOST).toLocaleString('en')} more` : '')
+  drawMembers(lock?.members ?? [])
   if (ask.open) drawAsk()
+}
+
+function drawMembers(members) {
+  const box = $('#members')
+  box.hidden = !members.length
+  put($('h3 span + span', box), members.length.toLocaleString('en'))
+  fit($('ol', box), members.slice(0, MOST), () => make('li', '<a class="cut"></a><span class="soft"></span>'), (row, lock) => {
+    put(row.children[0], lock.name)
+    row.children[0].href = link(lock.name)
+    put(row.children[1], queued(lock) ? many(queued(lock), 'waiter') : '')
+  })
+  put($('p', box), members.length > MOST ? `and ${(members.length - MOST).toLocaleString('en')} more, which the search finds` : '')
 }
 
 /// Says what a release will do, as long as it is asked.

@@ -1,0 +1,116 @@
+//! How `ls` and the dashboard show a scheduled job for which other hosts stand by.
+
+use std::future::pending;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lockwright::Client;
+use tokio::spawn;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::Result;
+use crate::clients::wait_for_waiters;
+use crate::dashboard::Dashboard;
+use crate::harness::Fixture;
+use crate::ls::{list, rows};
+use crate::slots::complete;
+use crate::support::time::within;
+
+const DAY: u64 = 24 * 60 * 60;
+
+/// Starts a job that never ends on three hosts, of which `<name>-1` runs it.
+async fn start_job(fixture: &Fixture, name: &str) -> Result {
+    let slot = SystemTime::now();
+    for host in 1..=3 {
+        let client = Client::connect(fixture.server.url()).name(format!("{name}-{host}")).await?;
+        let (started, has_started) = oneshot::channel();
+        spawn(client.lock(name).call_once(slot, async |_| {
+            let _ = started.send(());
+            pending::<Result>().await
+        }));
+        if host == 1 {
+            has_started.await?;
+        }
+    }
+    wait_for_waiters(&fixture.client, name, 2).await;
+    Ok(())
+}
+
+/// Returns the STATUS column of the lock `name`, for its holder and then its waiters.
+async fn statuses(fixture: &Fixture, name: &str) -> Result<Vec<String>> {
+    let rows = rows(fixture, &format!("ls {name} --lease 30s")).await?;
+    Ok(rows.iter().filter_map(|row| Some(row.rsplit_once(' ')?.1.to_owned())).collect())
+}
+
+async fn wait_for_status(fixture: &Fixture, name: &str, status: &str) -> Result {
+    within(Duration::from_secs(120), async {
+        while list(fixture, &format!("{name} --lease 30s")).await?[0]["status"] != status {
+            sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// The cases share one test, because a queue takes a minute to count as stalled.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn job_is_running_until_it_overruns_or_its_holder_dies() -> Result {
+    let fixture = Fixture::new().await?;
+    let now = UNIX_EPOCH.elapsed()?.as_secs();
+    complete(&fixture.client, "invoices", now - DAY).await?;
+    complete(&fixture.client, "backup", now - 2 * DAY).await?;
+    start_job(&fixture, "invoices").await?;
+    let backup = "run --lease 30s --every 24h backup -- echo ready; sleep 1000";
+    let runner = fixture.start(backup).await?;
+    let _standby = fixture.command(backup).spawn()?;
+    wait_for_waiters(&fixture.client, "backup", 1).await;
+
+    // A job that outlasts its period, and a lock whose record is an application's own value.
+    complete(&fixture.client, "hung", UNIX_EPOCH.elapsed()?.as_secs() - 1).await?;
+    start_job(&fixture, "hung").await?;
+    let client = Client::connect(fixture.server.url()).await?;
+    let parking = client.lock("parking").await?;
+    client.fenced("parking:slot").set(parking.token(), "B7").await?;
+    spawn(client.fair_lock("parking").lock());
+
+    // The JSON keeps its status.
+    for name in ["invoices", "backup", "hung", "parking"] {
+        wait_for_status(&fixture, name, "stalled").await?;
+    }
+    assert_eq!(
+        statuses(&fixture, "invoices").await?,
+        ["running", "standby", "standby"]
+    );
+    assert_eq!(statuses(&fixture, "backup").await?, ["running", "standby"]);
+    assert_eq!(statuses(&fixture, "hung").await?, ["stalled"; 3]);
+    assert_eq!(statuses(&fixture, "parking").await?, ["stalled"; 2]);
+    assert_eq!(list(&fixture, "invoices").await?[0]["has_standbys"], true);
+
+    let dashboard = Dashboard::start(&fixture.server.url()).await?;
+    let page = dashboard.open("/#/invoices").await?;
+    page.wait_for("#verdict", "2 locks to check").await?;
+    page.wait_for("#why", "hung, parking").await?;
+    for name in ["hung", "parking"] {
+        while let Some(lock) = client.inspect(name).await?.pop() {
+            client.force_release(&lock).await?;
+        }
+    }
+    page.wait_for("#verdict", "Nothing is stuck").await?;
+    page.wait_for("#why", "2 locks held, 0 waiters, 3 on standby").await?;
+    page.wait_for("#list", "invoicesRunninginvoices-1 · 2 on standby").await?;
+    page.wait_for("#list", "backupRunning").await?;
+    page.wait_for("#waiting", "On standby").await?;
+    page.wait_for("#queue", "invoices-3").await?;
+    let wait_time = "(past = [[900, 5], [700, 5]], trends = ['steady', 'steady'], drawTop(), \
+        document.querySelector('#past figure b').textContent)";
+    assert_eq!(page.evaluate(wait_time).await?, "700ms");
+
+    runner.signal("KILL");
+    let (in_ls, on_page) = tokio::join!(
+        wait_for_status(&fixture, "backup", "unresponsive"),
+        page.wait_for("#list", "backupHolder unresponsive"),
+    );
+    in_ls.and(on_page)?;
+    page.close().await
+}
