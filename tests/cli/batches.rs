@@ -9,6 +9,7 @@ use crate::Result;
 use crate::clients::wait_for_waiters;
 use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
+use crate::harness::terminal::Terminal;
 use crate::ls::{list, rows};
 use crate::support::time::with_timeout;
 
@@ -35,9 +36,17 @@ async fn start_writes(fixture: &Fixture) -> Result<Vec<Guard>> {
     Ok(guards)
 }
 
+/// Returns the lines that `ls` prints in a terminal, with single spaces between their words.
+async fn terminal_rows(fixture: &Fixture, arguments: &str) -> Result<Vec<String>> {
+    let mut terminal = Terminal::start(fixture, &format!(r#"exec "$PROGRAM" ls {arguments}"#))?;
+    terminal.wait_for("code 0").await?;
+    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    Ok(terminal.screen.lines().map(words).collect())
+}
+
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn ls_folds_each_write_unless_it_has_a_pattern() -> Result {
+async fn ls_folds_each_write_in_a_terminal_unless_it_has_a_pattern() -> Result {
     let fixture = Fixture::new().await?;
     let _guards = start_writes(&fixture).await?;
     let expected = [
@@ -48,12 +57,16 @@ async fn ls_folds_each_write_unless_it_has_a_pattern() -> Result {
         "eu:paths:* api waits for 2 locks",
         "eu:paths:* web-2 holds 12 locks",
     ];
-    let folded = rows(&fixture, "ls").await?;
+    let mut folded = terminal_rows(&fixture, "").await?;
+    folded.retain(|row| row.contains(':'));
     assert_eq!(folded.len(), expected.len(), "{folded:?}");
     for (row, start) in folded.iter().zip(expected) {
         assert!(row.starts_with(start), "{folded:?}");
     }
-    assert_eq!(rows(&fixture, "ls eu:paths:*").await?.len(), 312 + 2);
+    let listed = terminal_rows(&fixture, "'eu:paths:*'").await?;
+    let keys = listed.iter().filter(|row| row.starts_with("eu:paths:"));
+    assert_eq!(keys.count(), 312 + 2);
+    assert_eq!(rows(&fixture, "ls").await?.len(), 315 + 2);
     assert_eq!(
         list(&fixture, "*").await?.as_array().map(Vec::len),
         Some(315)

@@ -1,6 +1,7 @@
 //! `lockwright ls`: lists holders and waiters.
 
 use std::collections::{HashMap, HashSet};
+use std::io::{IsTerminal, stdout};
 use std::time::{Duration, SystemTime};
 
 use lockwright::{Client, LockError, cli_support};
@@ -23,8 +24,8 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
 /// are omitted, unless they have waiters. On Redlock, etcd and ZooKeeper, where entries look like
 /// read locks, 100 or more with the same prefix up to a colon share a row.
 ///
-/// Four or more exclusive locks with the same holder and prefix, as from one `write_all`, also
-/// share a row. Pass that row's pattern to list each of them.
+/// In a terminal, four or more exclusive locks with the same holder and prefix, as from one
+/// `write_all`, also share a row. Pass that row's pattern to list each of them.
 #[derive(clap::Args)]
 pub struct Ls {
     /// Show only locks whose names match, such as 'order:*'
@@ -61,8 +62,9 @@ impl Ls {
         })
     }
 
+    /// A script that searches the output has to find every name.
     fn batches(&self) -> Batches {
-        if self.pattern == "*" {
+        if self.pattern == "*" && stdout().is_terminal() {
             Batches::Folded
         } else {
             Batches::Listed
