@@ -153,8 +153,12 @@ async fn write_through_fault(fault: Fault, has_waiter: bool, during_work: &str) 
     assert_eq!(proxy.clear_faults(), 0, "no release was sent");
     command(&server, "CONFIG SET maxmemory 0");
     if let Some(waiter) = waiter {
-        // On a full server, it cannot repeat its request.
-        let _ = with_timeout("the waiter", waiter).await?;
+        // A full server refuses the waiter if it has to repeat its request.
+        let outcome = with_timeout("the waiter", waiter).await?;
+        assert!(
+            outcome.is_ok() || during_work.contains("maxmemory"),
+            "{outcome:?}"
+        );
     }
     wait_until_no_locks(&other).await;
     Ok(outcome)

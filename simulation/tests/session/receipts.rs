@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, advance, sleep};
 
 use crate::error::{LockError, LossReason};
 use crate::fleet::{FAR, Fleet, work};
@@ -73,6 +73,16 @@ async fn renewal_that_is_answered_after_the_release_was_sent_extends_the_wait() 
         tokio::join!(guard.call_to_completion(|_| work(80 * MILLI)), cut).0
     };
     let (outcome, _) = tokio::join!(write, sleep(FAR).then(|()| first.unlock()));
+    assert_eq!(outcome, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reply_that_is_read_after_the_lease_has_ended_still_counts() {
+    let fleet = Fleet::new(FAR);
+    let guard = fleet.client().lock(Kind::Exclusive, "a").lock().await.unwrap();
+    // The runtime is blocked after the server has replied, and before that reply arrives.
+    let stall = sleep(FAR * 3 / 4).then(|()| advance(40 * SECOND));
+    let (outcome, ()) = tokio::join!(guard.call_to_completion(|_| work(MILLI)), stall);
     assert_eq!(outcome, Ok(()));
 }
 

@@ -19,7 +19,7 @@ struct Outcomes {
 }
 
 impl ReceiptAccess {
-    /// Records the result of a call that has declared a receipt.
+    /// Records the result of a `finish` that had a call of its own.
     pub fn record<T>(&self, result: &Result<T>) {
         match result {
             Ok(_) => self.0.was_accepted.store(true, Relaxed),

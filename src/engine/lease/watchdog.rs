@@ -44,8 +44,8 @@ async fn renew_short_leases(
                 tickets.push(renewal.ticket);
                 next = early_renewals.try_recv().ok();
             }
-            let held: Vec<_> =
-                tickets.iter().filter_map(Weak::upgrade).filter(|it| it.is_held()).collect();
+            let is_needed = |ticket: &Arc<Ticket>| ticket.is_held() && !ticket.is_finishing();
+            let held: Vec<_> = tickets.iter().filter_map(Weak::upgrade).filter(is_needed).collect();
             if let Some(session) = session.upgrade().filter(|_| !held.is_empty()) {
                 session.tasks.spawn(renew(session.clone(), held));
             }

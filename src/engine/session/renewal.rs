@@ -103,9 +103,7 @@ pub(super) async fn renew_through(
     tickets: Vec<Arc<Ticket>>,
 ) {
     let batch_size = session.capabilities().renewal_batch_size;
-    // A ticket that is finishing sends its own renewals, if it needs any.
-    let tickets = tickets.into_iter().filter(|it| !it.is_finishing());
-    let mut tickets = Vec::from_iter(tickets.map(|it| (it.current_lease(), it)));
+    let mut tickets = Vec::from_iter(tickets.into_iter().map(|it| (it.current_lease(), it)));
     tickets.sort_by_key(|(lease, _)| *lease);
     let batches: Vec<_> = tickets
         .chunk_by(|(left, _), (right, _)| left == right)

@@ -84,7 +84,8 @@ impl Executor {
         let client_floor = self.token_floor.load(Relaxed);
         let call = self.encode(requests, client_floor);
         let lines = self.router.eval(&call).await;
-        if requests.iter().any(|(command, _)| command.writes_receipt()) {
+        // In a batch, the denied key can be that of another request.
+        if matches!(requests, [(command, _)] if command.writes_receipt()) {
             self.receipts.record(&lines);
         }
         let lines = lines.map_err(|cause| explain_foreign_data(cause, call.keys()))?;

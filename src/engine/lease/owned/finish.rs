@@ -9,7 +9,7 @@
 //!    request can still be on its way.
 //!
 //! If the backend has neither, the hold is lost. The ticket stays held until the outcome is known, so
-//! its lease bounds the wait, and a renewal that was already in flight extends that.
+//! its lease bounds the wait, and any renewal of the watchdog extends that.
 
 use futures_util::FutureExt;
 use tokio::time::sleep;
@@ -31,8 +31,8 @@ pub enum Confirmed {
 }
 
 impl OwnedTicket {
-    /// Sends the release immediately. The future fails unless the backend confirms, before the lease
-    /// ends, that it had the hold.
+    /// Sends the release immediately. The future fails unless the backend confirms that it had the
+    /// hold. It stops asking when the lease ends.
     ///
     /// No other ticket of this client may finish on the same lock meanwhile, because that would replace
     /// the receipt.
@@ -45,7 +45,10 @@ impl OwnedTicket {
                 return Ok(Confirmed::Unreleased(self));
             };
             let outcome = match reply {
-                Reply::Released => self.ticket.end().then_some(Confirmed::Released).ok_or(Lost),
+                Reply::Released => {
+                    self.ticket.on_finished();
+                    Ok(Confirmed::Released)
+                }
                 _ => Err(self.end_as_forgotten()),
             };
             self.disown();
@@ -56,7 +59,7 @@ impl OwnedTicket {
     async fn wait_for_proof(&self) -> Result<(), Lost> {
         while self.ticket.is_held() {
             match self.find_proof().await {
-                Ok(true) => return self.ticket.is_held().then_some(()).ok_or(Lost),
+                Ok(true) => return Ok(()),
                 Ok(false) => return Err(self.end_as_forgotten()),
                 Err(_) => sleep(RETRY_DELAY).await,
             }

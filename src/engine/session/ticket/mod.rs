@@ -32,7 +32,7 @@
 //! | `phase` | Acquirer | On a reply: `on_queued`, `on_granted` | `Ended` is final |
 //! | | Events | `on_handoff`; `mark_unconfirmed` expires an idle hold | |
 //! | | Renewer | On its reply: `on_renewed`, `on_not_held` | |
-//! | | Any release or shutdown, or the `OwnedTicket` when it is kept or disowned | `end`, `abandon`, `begin_keep` | |
+//! | | Any release or shutdown, or the `OwnedTicket` when it is kept or disowned | `end`, `abandon`, `begin_keep`, `on_finished` | |
 //! | `user` | Acquirer | `begin_use`, also for a spare permit | A waiting ticket gains none |
 //! | | User | `move_to`, `move_to_background`, `try_hand_off`, `end_use` | |
 //! | `deadline` | Acquirer | While its acquire still waits for something else: `set_deadline`, `clear_deadline` | |

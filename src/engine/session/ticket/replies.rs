@@ -123,6 +123,11 @@ impl Ticket {
         }
     }
 
+    /// The backend had the hold until its `Finish`, so a lease that has ended since is no loss.
+    pub fn on_finished(&self) {
+        self.update(|state, _| state.phase = Phase::Ended);
+    }
+
     pub fn on_recheck(&self) {
         self.update(|state, now| state.recheck_requested_at = Some(now));
     }
