@@ -43,9 +43,10 @@ pub enum LockError {
     #[error("request refused: {0}")]
     Refused(String),
     /// A reader tried to upgrade to a write lock while other readers hold the lock, or within a
-    /// [`call`](crate::Lock::call) that only reads.
+    /// [`call`](crate::Lock::call) that only reads. A cache's load is a reader of its key.
     #[error(
-        "upgrading to a write lock could deadlock with other readers (release the read lock first)"
+        "upgrading to a write lock could deadlock with other readers (release the read lock first, \
+         or if this is a cache's load, write after the lookup)"
     )]
     Deadlock,
     /// The lock was lost. From a fenced value, this means that a later holder has already written,

@@ -40,7 +40,8 @@ impl Lock {
     /// Use this to keep a hung task from holding a lock indefinitely. It disables local handoff.
     /// The re-entries within a [`call`](Lock::call) end together with it. The work of
     /// [`call_to_completion`](Lock::call_to_completion) continues without the lock, so limit a write
-    /// from within, as with the database's `statement_timeout`.
+    /// from within: with the database's `statement_timeout`, and a longer `tokio::time::timeout` in
+    /// case the database goes silent.
     ///
     /// # Examples
     ///
