@@ -47,7 +47,8 @@ impl Pool {
         for _ in 0..POOL_SIZE {
             let (connection, driver) = tokio_postgres::connect(url, NoTls).await?;
             tokio::spawn(driver);
-            // A write that is blocked in the database would otherwise keep its key locked.
+            // A write that is blocked in the database would otherwise keep its key locked. A silent
+            // database enforces nothing, so the write also has a longer timeout of its own.
             connection.batch_execute("SET statement_timeout = '10s'").await?;
             connections.push(Mutex::new(connection));
         }
@@ -70,7 +71,8 @@ pub struct Shop {
 impl Shop {
     /// Creates the cache, which clones share.
     pub fn new(client: &Client, pool: Pool) -> Self {
-        let prices = client.cache("prices", 10_000).keyed();
+        let max_age = Duration::from_secs(300); // in case a connection breaks during a `COMMIT`
+        let prices = client.cache("prices", 10_000).max_age(max_age).keyed();
         Self { prices, pool }
     }
 
@@ -88,14 +90,15 @@ impl Shop {
     /// Invalidates the price in every process. After `Interrupted`, the change may be committed.
     pub async fn raise_price(&self, id: i32, cents: i32) -> Result<()> {
         let pool = self.pool.clone();
-        let update = async move |_| {
+        let update = async move {
             let mut connection = pool.get().await; // only once the lock is held
             let transaction = connection.transaction().await?;
             transaction.execute(RAISE_PRICE, &[&id, &cents]).await?;
             transaction.execute(LOG_CHANGE, &[&id, &cents]).await?;
             Ok(transaction.commit().await?) // before the lock is released
         };
-        self.prices.write(&id).call_to_completion(update).await
+        let work = async |_| timeout(Duration::from_secs(20), update).await?;
+        self.prices.write(&id).call_to_completion(work).await
     }
 }
 

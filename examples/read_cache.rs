@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use lockwright::Client;
@@ -10,6 +11,8 @@ use lockwright::Client;
 mod support;
 
 const CAPACITY: usize = 10_000;
+/// Limits how long a price is stale if a connection breaks during a `COMMIT`.
+const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// A key's text names its lock, so each item needs a text of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -52,8 +55,8 @@ async fn main() -> Result<()> {
     let admin = Client::connect(support::url()).await?;
 
     // Each process creates its cache once, and keeps it in the application state.
-    let shop_prices = shop.cache::<u32>("prices", CAPACITY).keyed::<Item>();
-    let admin_prices = admin.cache::<u32>("prices", CAPACITY).keyed::<Item>();
+    let shop_prices = shop.cache::<u32>("prices", CAPACITY).max_age(MAX_AGE).keyed::<Item>();
+    let admin_prices = admin.cache::<u32>("prices", CAPACITY).max_age(MAX_AGE).keyed::<Item>();
 
     for new_price in [100, 80] {
         // Every cache drops "sneakers" before the update starts. "boots" stays cached.

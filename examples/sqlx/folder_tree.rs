@@ -53,6 +53,10 @@ pub const SET_PATH: &str = "
 
 /// Longer than a write waits for the cache of a crashed process.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Ends a write whose database has gone silent, which `statement_timeout` cannot.
+const WRITE_LIMIT: Duration = Duration::from_secs(40);
+/// Limits how long a path is stale if a connection breaks during a `COMMIT`.
+const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The state of one process.
 #[derive(Clone)]
@@ -71,7 +75,7 @@ impl Tree {
         let options = options.options([("statement_timeout", "30s")]);
         Ok(Self {
             lock: client.lock("example-tree").timeout(TIMEOUT),
-            paths: client.cache("example-paths", 10_000).keyed(),
+            paths: client.cache("example-paths", 10_000).max_age(MAX_AGE).keyed(),
             pool: PgPool::connect_with(options).await?,
         })
     }
@@ -93,10 +97,11 @@ impl Tree {
         let tree = self.clone();
         let work = async move |held: Held| {
             // The keys are known only under the tree's lock.
-            let ids: Vec<i64> = query_scalar(SUBTREE).bind(id).fetch_all(&tree.pool).await?;
+            let subtree = query_scalar(SUBTREE).bind(id).fetch_all(&tree.pool);
+            let ids: Vec<i64> = timeout(WRITE_LIMIT, subtree).await??;
             ensure!(!ids.is_empty(), "folder {id} does not exist");
             let keys = tree.paths.write_all(ids).timeout(TIMEOUT);
-            let transaction = async move |_| {
+            let transaction = async move {
                 let mut tx = tree.pool.begin().await?;
                 let fence = query(FENCE).bind(held.token()).execute(&mut *tx).await?;
                 ensure!(fence.rows_affected() == 1, "a later holder has written");
@@ -104,7 +109,8 @@ impl Tree {
                 tree.update_paths(&mut tx, id).await?;
                 Ok(tx.commit().await?)
             };
-            keys.call_to_completion(transaction).await
+            let limited = async |_| timeout(WRITE_LIMIT, transaction).await?;
+            keys.call_to_completion(limited).await
         };
         self.lock.call_to_completion(work).await
     }

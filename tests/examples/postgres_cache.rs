@@ -1,13 +1,17 @@
 //! The order of lock, connection and `COMMIT` in the `postgres_cache` example, on a real server.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use lockwright::Client;
 use tokio::task::JoinHandle;
+use tokio::time::{self, sleep};
 
 use crate::clients::wait_for_waiters;
+use crate::support::proxy::{Direction, Proxy};
 use crate::support::service::Service;
-use crate::support::time::with_timeout;
+use crate::support::time::{with_timeout, with_timeout_after};
 use example::{POOL_SIZE, Pool, SCHEMA, Shop};
 
 #[allow(dead_code, reason = "`main` runs as a program")]
@@ -29,6 +33,8 @@ struct Fleet {
     writer: Shop,
     observer: Client,
     control: Pool,
+    /// The writer's way to the database.
+    link: Proxy,
     _database: Service,
 }
 
@@ -36,11 +42,13 @@ impl Fleet {
     async fn start() -> Result<Self> {
         let database = Service::postgres();
         let locks = format!("memory://{}", fastrand::u64(..));
-        let shop = async || {
+        let link = Proxy::to(database.port());
+        let shop = async |database_url: String| {
             let client = Client::connect(&locks).await?;
-            anyhow::Ok(Shop::new(&client, Pool::connect(&database.url()).await?))
+            anyhow::Ok(Shop::new(&client, Pool::connect(&database_url).await?))
         };
-        let (reader, writer) = (shop().await?, shop().await?);
+        let reader = shop(database.url()).await?;
+        let writer = shop(database.url_at(link.port())).await?;
         let control = Pool::connect(&database.url()).await?;
         control.get().await.batch_execute(SCHEMA).await?;
         Ok(Self {
@@ -48,6 +56,7 @@ impl Fleet {
             writer,
             observer: Client::connect(&locks).await?,
             control,
+            link,
             _database: database,
         })
     }
@@ -56,6 +65,15 @@ impl Fleet {
         let writer = self.writer.clone();
         tokio::spawn(async move { writer.raise_price(1, 20).await })
     }
+}
+
+async fn until_commit_is_blocked(control: &tokio_postgres::Client) -> Result<()> {
+    let polling = async {
+        let query = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+        while control.query(query, &[]).await?.is_empty() {}
+        Ok(())
+    };
+    with_timeout("the commit", polling).await
 }
 
 #[test]
@@ -87,12 +105,7 @@ async fn lookup_waits_for_the_commit_of_a_cancelled_handler() -> Result<()> {
     assert_eq!(fleet.reader.price(1).await?, Some(100));
 
     let handler = fleet.spawn_write();
-    let commit_is_blocked = async {
-        let query = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
-        while control.query(query, &[]).await?.is_empty() {}
-        anyhow::Ok(())
-    };
-    with_timeout("the commit", commit_is_blocked).await?;
+    until_commit_is_blocked(&control).await?;
     handler.abort();
     assert!(handler.await.is_err_and(|error| error.is_cancelled()));
 
@@ -128,5 +141,48 @@ async fn page_in_a_spawned_task_keeps_the_order_of_its_ids() -> Result<()> {
     let shop = fleet.reader.clone();
     let page = tokio::spawn(async move { shop.page(&[2, 9, 1, 2]).await });
     assert_eq!(page.await??, [Some(250), None, Some(100), Some(250)]);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn write_releases_its_key_if_the_database_goes_silent() -> Result<()> {
+    let fleet = Fleet::start().await?;
+    fleet.link.black_hole(Direction::ToClient);
+    time::pause();
+    let write = with_timeout_after("the write", Duration::from_secs(20), fleet.spawn_write());
+    assert!(write.await?.unwrap_err().is::<time::error::Elapsed>());
+    time::resume();
+    assert_eq!(
+        with_timeout("the lookup", fleet.reader.price(1)).await?,
+        Some(100)
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn commit_whose_connection_breaks_leaves_the_price_stale_until_max_age() -> Result<()> {
+    let fleet = Fleet::start().await?;
+    let control = fleet.control.get().await;
+    control.batch_execute(BLOCK_COMMITS).await?;
+    let write = fleet.spawn_write();
+    until_commit_is_blocked(&control).await?;
+    fleet.link.disconnect();
+    assert!(with_timeout("the write", write).await?.is_err());
+    assert_eq!(fleet.reader.price(1).await?, Some(100));
+
+    control.batch_execute("SELECT pg_advisory_unlock(1)").await?;
+    let after_commit = "SELECT cents FROM example_price WHERE id = 1 FOR SHARE";
+    assert_eq!(
+        control.query_one(after_commit, &[]).await?.get::<_, i32>(0),
+        120
+    );
+    assert_eq!(fleet.reader.price(1).await?, Some(100));
+
+    time::pause();
+    sleep(Duration::from_secs(300)).await;
+    time::resume();
+    assert_eq!(fleet.reader.price(1).await?, Some(120));
     Ok(())
 }

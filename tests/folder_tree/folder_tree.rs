@@ -7,12 +7,14 @@ use anyhow::Result;
 use lockwright::{Client, LockError};
 use sqlx::{PgTransaction, query, query_scalar, raw_sql};
 use tokio::task::JoinHandle;
+use tokio::time::error::Elapsed;
 use tokio::time::sleep;
 
 use example::{CHILDREN, PATH, SCHEMA, SET_NAME, SET_PATH, Tree};
 use support::server::Server;
 use support::service::Service;
-use support::time::with_timeout;
+use support::slow_link::SlowLink;
+use support::time::{with_timeout, with_timeout_after};
 
 #[allow(dead_code, reason = "`main` runs as a program")]
 #[path = "../../examples/sqlx/folder_tree.rs"]
@@ -24,6 +26,7 @@ mod support {
     pub mod resp;
     pub mod server;
     pub mod service;
+    pub mod slow_link;
     pub mod time;
 }
 
@@ -47,7 +50,7 @@ struct Fleet {
     reader: Tree,
     writer: Tree,
     observer: Client,
-    _database: Service,
+    database: Service,
     _redis: Server,
 }
 
@@ -65,7 +68,7 @@ impl Fleet {
             reader: Tree::connect(&connect().await?, &database.url()).await?,
             writer: Tree::connect(&connect().await?, &database.url()).await?,
             observer: connect().await?,
-            _database: database,
+            database,
             _redis: redis,
         };
         raw_sql(SCHEMA).execute(&fleet.reader.pool).await?;
@@ -232,6 +235,23 @@ async fn stale_holder_changes_nothing() -> Result<()> {
     let error = rename(fleet.writer.clone()).await.unwrap_err();
     assert_eq!(error.to_string(), "a later holder has written");
     assert_eq!(fleet.stored_path(DEEPEST).await?, OLD_PATH);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn rename_releases_the_tree_if_the_database_goes_silent() -> Result<()> {
+    let mut fleet = Fleet::start().await?;
+    let link = SlowLink::to(fleet.database.port());
+    let in_memory = Client::connect("memory://").await?; // its leases follow the paused clock
+    fleet.writer = Tree::connect(&in_memory, &fleet.database.url_at(link.port())).await?;
+    let write = fleet.block(BLOCK_DEEPEST_LEVEL, rename).await?;
+    link.set_round_trip(Duration::from_secs(3600));
+
+    tokio::time::pause();
+    let result = with_timeout_after("the write", Duration::from_secs(40), write.caller).await?;
+    assert!(result.unwrap_err().is::<Elapsed>());
+    assert!(fleet.writer.lock.lock().await.is_ok());
     Ok(())
 }
 
