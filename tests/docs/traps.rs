@@ -1,10 +1,11 @@
 //! The surprises that the guides warn of, and their remedies.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Ok, Result};
+use futures_util::future::try_join_all;
 use lockwright::{Client, LoadError, Lock, LockError};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::{Instant, sleep};
@@ -177,5 +178,103 @@ async fn resumed_lock_outlasts_the_caller_of_its_job() -> Result<()> {
     assert!(tokio::time::timeout(SECOND, work).await.is_err());
     let _next = lock.lock().await?;
     assert_eq!(finished.load(SeqCst), 1);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_guard_outlasts_its_lease_but_not_max_hold_or_keep_for() -> Result<()> {
+    let url = format!("memory://{}", fastrand::u64(..));
+    let (holder, waiter) = (Client::connect(&url).await?, Client::connect(&url).await?);
+    let ttl = 2 * SECOND;
+    let _renewed = holder.lock("lease").lease(ttl).await?;
+    let _limited = holder.lock("max_hold").max_hold(ttl).await?;
+    holder.lock("keep_for").await?.keep_for(ttl).await?;
+    let _hung_write = tokio::spawn(
+        holder
+            .lock("write")
+            .lease(ttl)
+            .max_hold(ttl)
+            .call_to_completion(|_| std::future::pending::<Result<()>>()),
+    );
+
+    let free_after = async |delay| {
+        sleep(delay).await;
+        let mut free = Vec::new();
+        for name in ["lease", "max_hold", "keep_for", "write"] {
+            free.extend(waiter.lock(name).try_lock().await?.map(|_| name));
+        }
+        Ok(free)
+    };
+    assert_eq!(free_after(ttl / 2).await?, [""; 0]);
+    assert_eq!(free_after(ttl).await?, ["max_hold", "keep_for", "write"]);
+    assert!(!free_after(100 * ttl).await?.contains(&"lease"));
+    Ok(())
+}
+
+/// Each `#[tokio::test]` builds a runtime like these.
+#[test]
+fn shared_client_closes_with_the_runtime_of_the_first_test() -> Result<()> {
+    let connect = || Client::connect("memory://").lazy();
+    assert!(connect().is_err(), "`lazy` needs a runtime");
+
+    let shared = OnceLock::new();
+    let test = || {
+        let body = async {
+            let client = shared.get_or_init(|| connect().unwrap());
+            client.lock("seat").await.map(drop)
+        };
+        Ok(Builder::new_current_thread().enable_all().build()?.block_on(body))
+    };
+    assert_eq!(
+        [test()?.err(), test()?.err()],
+        [None, Some(LockError::Closed)]
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_that_writes_its_own_key_is_told_to_write_after_the_lookup() -> Result<()> {
+    let profiles = Client::connect("memory://").await?.cache::<()>("profiles", 1);
+    let create = || profiles.write("anna").call_to_completion(async |_| Ok(()));
+    let error = profiles.get_with("anna", create).await.unwrap_err();
+    let message = format!("{:#}", anyhow::Error::from(error));
+    assert!(
+        message.contains("load, write after the lookup"),
+        "{message}"
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_row_is_created_once_between_two_lookups() -> Result<()> {
+    let url = format!("memory://{}", fastrand::u64(..));
+    let hosts = [Client::connect(&url).await?, Client::connect(&url).await?];
+    let caches = hosts.map(|host| host.cache::<Option<u32>>("profiles", 1));
+    let rows = Arc::new(AtomicU32::new(0));
+    let select = || {
+        let rows = rows.clone();
+        async move { Ok(Some(rows.load(SeqCst)).filter(|count| *count > 0)) }
+    };
+    let insert_if_absent = |_| {
+        let rows = rows.clone();
+        async move {
+            if rows.load(SeqCst) == 0 {
+                sleep(SECOND / 100).await;
+                rows.fetch_add(1, SeqCst);
+            }
+            Ok(())
+        }
+    };
+    let get_or_create = async |request: usize| {
+        let profiles = &caches[request % 2];
+        if profiles.get_with("anna", select).await?.is_none() {
+            profiles.write("anna").call_to_completion(insert_if_absent).await?;
+        }
+        Ok(*profiles.get_with("anna", select).await?)
+    };
+    assert_eq!(
+        try_join_all((0..20).map(get_or_create)).await?,
+        [Some(1); 20]
+    );
     Ok(())
 }

@@ -1,6 +1,8 @@
-//! The code of `docs/web-services.md`, block for block. Its tests are in the two modules below.
+//! The code of `docs/web-services.md`, block for block. Its tests are in the modules below.
 
 mod booking;
+mod borrowing;
+mod deployment;
 mod statuses;
 
 // The guide starts here.
@@ -11,7 +13,7 @@ use axum::http::StatusCode;
 use axum::{Router, routing::put};
 use lockwright::{Client, Held, Lock};
 use std::{sync::Arc, time::Duration};
-use tokio::{net::TcpListener, sync::Mutex};
+use tokio::{net::TcpListener, sync::Mutex, time::timeout};
 
 /// Runs work that changes data under `lock`, and returns the response's status.
 async fn write<F>(lock: Lock, work: impl FnOnce(Held) -> F + Send + 'static) -> StatusCode
@@ -35,27 +37,40 @@ fn log_failure(error: anyhow::Error) -> StatusCode {
 /// Stands for your connection pool.
 type Pool = Arc<Mutex<tokio_postgres::Client>>;
 
+const WRITE_LIMIT: Duration = Duration::from_secs(20);
+
 async fn book(
     State((client, pool)): State<(Client, Pool)>,
     Path((seat, customer)): Path<(i64, i64)>,
 ) -> StatusCode {
     let work = async move |held: Held| {
-        let mut connection = pool.lock().await;
-        let transaction = connection.transaction().await?;
-        fence(&transaction, held.name(), held.token()).await?;
-
-        let select = "SELECT customer FROM booking WHERE seat = $1";
-        match transaction.query_opt(select, &[&seat]).await? {
-            Some(row) if row.get::<_, i64>(0) == customer => return Ok(StatusCode::OK),
-            Some(_) => return Ok(StatusCode::CONFLICT),
-            None => {}
-        }
-        let insert = "INSERT INTO booking (seat, customer) VALUES ($1, $2)";
-        transaction.execute(insert, &[&seat, &customer]).await?;
-        transaction.commit().await?;
-        Ok(StatusCode::OK)
+        let booking = insert_booking(&pool, held.name(), held.token(), seat, customer);
+        timeout(WRITE_LIMIT, booking).await?
     };
     write(client.lock(format!("seat:{seat}")), work).await
+}
+
+async fn insert_booking(
+    pool: &Pool,
+    lock_name: &str,
+    token: i64,
+    seat: i64,
+    customer: i64,
+) -> Result<StatusCode> {
+    let mut connection = pool.lock().await;
+    let transaction = connection.transaction().await?;
+    fence(&transaction, lock_name, token).await?;
+
+    let select = "SELECT customer FROM booking WHERE seat = $1";
+    match transaction.query_opt(select, &[&seat]).await? {
+        Some(row) if row.get::<_, i64>(0) == customer => return Ok(StatusCode::OK),
+        Some(_) => return Ok(StatusCode::CONFLICT),
+        None => {}
+    }
+    let insert = "INSERT INTO booking (seat, customer) VALUES ($1, $2)";
+    transaction.execute(insert, &[&seat, &customer]).await?;
+    transaction.commit().await?;
+    Ok(StatusCode::OK)
 }
 
 /// Waits for other holders' transactions, and fails if a later holder has committed.
@@ -96,6 +111,54 @@ async fn serve(
         .with_state((client.clone(), pool));
     let served = axum::serve(listener, router).with_graceful_shutdown(stop).await;
     client.close().await; // only after the last request, because it releases every lock
+    Ok(served?)
+}
+
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use tokio_util::task::TaskTracker;
+
+struct Seats {
+    client: Client,
+    pool: Pool,
+}
+
+impl Seats {
+    async fn book(&self, seat: i64, customer: i64) -> Result<StatusCode> {
+        let lock = self.client.lock(format!("seat:{seat}"));
+        let guard = match lock.timeout(Duration::from_secs(2)).fail_fast().await {
+            Err(error) if error.is_retryable() => return Ok(StatusCode::SERVICE_UNAVAILABLE),
+            acquired => acquired?,
+        };
+        let booking = insert_booking(&self.pool, guard.name(), guard.token(), seat, customer);
+        let status = timeout(WRITE_LIMIT, booking).await??;
+        guard.unlock().await?;
+        Ok(status)
+    }
+}
+
+/// Runs each writing request in a task, which continues if its caller hangs up.
+async fn finish_writes(State(tasks): State<TaskTracker>, request: Request, next: Next) -> Response {
+    if request.method().is_safe() {
+        return next.run(request).await; // GET, HEAD and the like
+    }
+    let task = tasks.spawn(next.run(request));
+    task.await.unwrap_or_else(|panic| log_failure(panic.into()).into_response())
+}
+
+async fn serve_with_guards(
+    routes: Router,
+    client: Client,
+    listener: TcpListener,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> Result<()> {
+    let tasks = TaskTracker::new();
+    let router = routes.layer(from_fn_with_state(tasks.clone(), finish_writes));
+    let served = axum::serve(listener, router).with_graceful_shutdown(stop).await;
+    tasks.close();
+    tasks.wait().await; // first, because `close` does not wait for a guard
+    client.close().await;
     Ok(served?)
 }
 

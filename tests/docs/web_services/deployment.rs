@@ -1,0 +1,192 @@
+//! Hosts of the guide's service on Redis and PostgreSQL, where a booking stops in its `COMMIT`.
+
+use anyhow::Context;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::*;
+use crate::support::server::Server;
+use crate::support::service::Service;
+use crate::support::time::with_timeout;
+
+/// A commit of a booking waits for as long as the test holds advisory lock 1.
+const PAUSE_COMMITS: &str = "
+    CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
+    CREATE CONSTRAINT TRIGGER pause AFTER INSERT ON booking INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION pause();
+    SELECT pg_advisory_lock(1)";
+
+pub const ROUTE: &str = "/seats/{seat}/{customer}";
+
+/// The two forms that the guide teaches.
+#[derive(Clone, Copy)]
+pub enum Handlers {
+    Owning,
+    Borrowing,
+}
+
+pub type Stop = BoxFuture<'static, ()>;
+
+pub struct Deployment {
+    pub redis: Server,
+    pub postgres: Service,
+    pub database: tokio_postgres::Client,
+}
+
+/// One process of the service.
+pub struct Host {
+    pub port: u16,
+    pub stop: oneshot::Sender<()>,
+    pub served: JoinHandle<Result<()>>,
+}
+
+pub async fn connect(url: &str) -> Result<tokio_postgres::Client> {
+    let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+pub async fn until(what: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    let poll = async {
+        while !condition().await? {
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    };
+    with_timeout(what, poll).await
+}
+
+impl Host {
+    pub async fn start<F>(serve: impl FnOnce(TcpListener, Stop) -> F) -> Result<Self>
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let port = listener.local_addr()?.port();
+        let (stop, stopped) = oneshot::channel();
+        let served = tokio::spawn(serve(listener, stopped.map(drop).boxed()));
+        Ok(Self { port, stop, served })
+    }
+
+    pub async fn with_guards(routes: Router, client: Client) -> Result<Self> {
+        Self::start(|listener, stop| serve_with_guards(routes, client, listener, stop)).await
+    }
+}
+
+pub(super) fn routes(seats: Seats) -> Router {
+    let book = async |State(seats): State<Arc<Seats>>, Path((seat, customer)): Path<(i64, i64)>| {
+        seats.book(seat, customer).await.unwrap_or_else(log_failure)
+    };
+    Router::new().route(ROUTE, put(book)).with_state(Arc::new(seats))
+}
+
+impl Deployment {
+    pub async fn start() -> Result<Self> {
+        let (redis, postgres) = (Server::start(), Service::postgres());
+        let database = connect(&postgres.url()).await?;
+        let guide = include_str!("../../../docs/web-services.md");
+        let schema = guide.split("```").find_map(|block| block.strip_prefix("sql\n"));
+        database.batch_execute(schema.context("no schema")?).await?;
+        database.batch_execute(PAUSE_COMMITS).await?;
+        Ok(Self {
+            redis,
+            postgres,
+            database,
+        })
+    }
+
+    pub async fn host(&self, handlers: Handlers) -> Result<Host> {
+        let (url, pool) = (self.redis_url(), self.pool().await?);
+        match handlers {
+            Handlers::Owning => {
+                Host::start(async move |listener, stop| serve(&url, pool, listener, stop).await)
+                    .await
+            }
+            Handlers::Borrowing => {
+                let client = Client::connect(url).await?;
+                let seats = Seats {
+                    client: client.clone(),
+                    pool,
+                };
+                Host::with_guards(routes(seats), client).await
+            }
+        }
+    }
+
+    pub fn redis_url(&self) -> String {
+        format!("{}?unavailable_after=60s", self.redis.url())
+    }
+
+    pub async fn pool(&self) -> Result<Pool> {
+        Ok(Arc::new(Mutex::new(connect(&self.postgres.url()).await?)))
+    }
+
+    pub async fn until_blocked(&self, transactions: usize) -> Result<()> {
+        let waiting = "SELECT FROM pg_locks WHERE NOT granted";
+        let are_blocked =
+            async || Ok(self.database.query(waiting, &[]).await?.len() == transactions);
+        until("transactions to wait", are_blocked).await
+    }
+
+    /// Returns the connection of a request whose `COMMIT` has begun.
+    pub async fn start_booking(&self, host: &Host, customer: i64) -> Result<TcpStream> {
+        loop {
+            let mut request = send(host.port, customer).await?;
+            tokio::select! {
+                blocked = self.until_blocked(1) => return blocked.map(|()| request),
+                status = status(&mut request) => assert_eq!(status?, 503), // still connecting
+            }
+        }
+    }
+
+    pub async fn resume_commits(&self) -> Result<()> {
+        Ok(self.database.batch_execute("SELECT pg_advisory_unlock(1)").await?)
+    }
+
+    pub async fn customers(&self) -> Result<Vec<i64>> {
+        let rows = self.database.query("SELECT customer FROM booking", &[]).await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+}
+
+pub async fn send(port: u16, customer: i64) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
+    let request = format!("PUT /seats/7/{customer} HTTP/1.1\r\nhost: test\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    Ok(stream)
+}
+
+pub async fn status(request: &mut TcpStream) -> Result<u16> {
+    let mut line = String::new();
+    with_timeout("a response", BufReader::new(request).read_line(&mut line)).await?;
+    Ok(line.split(' ').nth(1).context("no response")?.parse()?)
+}
+
+/// Retries as a caller would, until the work has started.
+pub async fn answer(port: u16, customer: i64) -> Result<u16> {
+    let retry = async {
+        loop {
+            match status(&mut send(port, customer).await?).await? {
+                503 => sleep(Duration::from_millis(10)).await,
+                status => return Ok(status),
+            }
+        }
+    };
+    with_timeout("the work to start", retry).await
+}
+
+/// Returns once the server has dropped the handler, and closed the connection.
+pub async fn hang_up(mut request: TcpStream) -> Result<()> {
+    request.shutdown().await?;
+    let mut response = String::new();
+    let mut request = BufReader::new(request);
+    with_timeout("the server to close", request.read_line(&mut response)).await?;
+    assert_eq!(response, "");
+    Ok(())
+}
