@@ -13,6 +13,8 @@ mod axum_service;
 #[allow(dead_code, reason = "the tests call only some handlers")]
 #[path = "../../examples/axum_service.rs"]
 mod axum_handlers;
+#[cfg(all(feature = "cli", feature = "postgres"))]
+mod borrowing_service;
 #[cfg(any(feature = "cli", feature = "postgres"))]
 #[path = "../support/clients.rs"]
 mod clients;
@@ -21,9 +23,11 @@ mod hang_up;
 #[cfg(feature = "cli")]
 #[path = "../cli/harness/http.rs"]
 mod http;
+mod invoice_runner;
 mod locks_first;
 #[cfg(feature = "postgres")]
 mod postgres_cache;
+mod process;
 #[path = "../support/mod.rs"]
 mod support;
 

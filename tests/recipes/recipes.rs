@@ -38,11 +38,13 @@ fn manual_has_the_same_code() {
     let manual = squeeze(concat!(
         include_str!("../../docs/recipes.md"),
         include_str!("../../docs/job-runners.md"),
-        include_str!("../../docs/web-services.md")
+        include_str!("../../docs/web-services.md"),
+        include_str!("../../examples/invoice_runner.rs")
     ));
     for (source, count) in [
         (include_str!("caches.rs"), 2),
         (include_str!("effects/manual.rs"), 12),
+        (include_str!("effects/runner.rs"), 2),
         (include_str!("jobs.rs"), 8),
         (include_str!("rate.rs"), 1),
         (include_str!("services.rs"), 3),

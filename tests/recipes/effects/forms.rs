@@ -10,6 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use http::StatusCode;
 use lockwright::{Client, Lock};
+use tokio_util::task::TaskTracker;
 
 use super::invoices::{BATCH, Invoices};
 use super::manual;
@@ -27,6 +28,8 @@ pub enum Shape {
 #[derive(Clone)]
 pub struct Call {
     pub client: Client,
+    /// The host waits for these before it closes its client.
+    pub tasks: TaskTracker,
     pub invoices: Invoices,
     pub max_hold: Option<Duration>,
 }
@@ -64,6 +67,8 @@ pub struct Form {
     pub permits: Option<u32>,
     /// Whether the second host holds another lock in an enclosing call while it waits.
     pub waits_under_lock: bool,
+    /// Whether a failed job completes its slot, so that no host continues it.
+    pub records_failure: bool,
     pub run: Rc<dyn Fn(Call) -> LocalBoxFuture<'static, Result<()>>>,
 }
 
@@ -80,6 +85,7 @@ impl Form {
             queue: None,
             permits: None,
             waits_under_lock: false,
+            records_failure: false,
             run: Rc::new(move |call| run(call).boxed_local()),
         }
     }
@@ -96,6 +102,11 @@ impl Form {
 
     fn waits_under_lock(mut self) -> Self {
         self.waits_under_lock = true;
+        self
+    }
+
+    fn records_failure(mut self) -> Self {
+        self.records_failure = true;
         self
     }
 
@@ -134,6 +145,13 @@ pub fn taught() -> Vec<Form> {
     .collect()
 }
 
+/// The guard of "Handlers that borrow". `tests/docs` runs that section's own code, on axum.
+async fn write_under_guard(call: &Call) -> Result<()> {
+    let guard = call.lock().timeout(Duration::from_secs(2)).fail_fast().await?;
+    call.invoices.clone().job().await?;
+    Ok(guard.unlock().await?)
+}
+
 fn writes_in_guides() -> Vec<Form> {
     use Shape::OneWrite;
     vec![
@@ -142,6 +160,11 @@ fn writes_in_guides() -> Vec<Form> {
             let work = async move |_| call.invoices.job().await.map(|()| StatusCode::OK);
             ensure!(manual::write(lock, work).await == StatusCode::OK);
             Ok(())
+        })
+        .takes_lock(),
+        Form::new("handler that borrows", OneWrite, |call| async move {
+            let tasks = call.tasks.clone();
+            tasks.spawn(async move { write_under_guard(&call).await }).await?
         })
         .takes_lock(),
         Form::new("in order", OneWrite, |call| async move {
@@ -234,7 +257,8 @@ fn short_jobs() -> Vec<Form> {
         Form::new("no retry", ShortJob, |call| async move {
             jobs::report(&call.client, slot(), call.invoices.job()).await
         })
-        .waits_for("report"),
+        .waits_for("report")
+        .records_failure(),
         Form::new("two schedules", ShortJob, |call| async move {
             jobs::back_up(&call.client, "daily", slot(), call.invoices.job()).await
         })
@@ -242,7 +266,7 @@ fn short_jobs() -> Vec<Form> {
     ]
 }
 
-fn long_jobs() -> Vec<Form> {
+pub fn long_jobs() -> Vec<Form> {
     use Shape::LongJob;
     vec![
         Form::new("long job on a schedule", LongJob, |call| async move {
@@ -261,7 +285,24 @@ fn long_jobs() -> Vec<Form> {
         })
         .waits_for("invoices")
         .takes_lock(),
+        Form::new("long job that skips ticks", LongJob, |call| async move {
+            let lock = call.lock();
+            if let Some(guard) = lock.try_lock().await? {
+                let job = |_| manual::send_unsent(&lock, &call.invoices);
+                guard.call(|_| lock.call_once(slot(), job)).await?;
+            }
+            Ok(())
+        })
+        .takes_lock()
+        .scheduled(),
     ]
+}
+
+/// The handler that borrows, without its middleware.
+pub fn bare_guard() -> Form {
+    Form::new("bare guard", Shape::OneWrite, |call| async move {
+        write_under_guard(&call).await
+    })
 }
 
 /// What 0.1.6 taught for a scheduled job of any length.

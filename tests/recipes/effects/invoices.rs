@@ -3,10 +3,11 @@
 //! A write sends one invoice and then marks it. Nothing is idempotent or fenced, so only the lock
 //! prevents a repetition.
 
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -15,7 +16,10 @@ pub const BATCH: usize = 40;
 /// The number of those that the first host has marked when it meets its fault.
 pub const BEFORE_FAULT: usize = 10;
 
-const WRITE_TIME: Duration = Duration::from_millis(10);
+/// The invoice that [`Ledger::reject_bad_invoice`] makes undeliverable.
+pub const BAD_INVOICE: usize = 3;
+
+pub const WRITE_TIME: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Host {
@@ -51,6 +55,14 @@ enum FirstHost {
     Starting,
     Paused,
     Resumed,
+    Failed,
+}
+
+/// What a write does with an invoice that can never be sent.
+#[derive(Clone, Copy)]
+pub enum Rejection {
+    ReturnError,
+    RecordAsProgress,
 }
 
 /// The database that both hosts share.
@@ -59,6 +71,8 @@ pub struct Ledger {
     effects: Mutex<Effects>,
     first_host: watch::Sender<FirstHost>,
     pause_at: usize,
+    is_down: AtomicBool,
+    rejection: OnceLock<Rejection>,
 }
 
 impl Ledger {
@@ -71,6 +85,8 @@ impl Ledger {
             }),
             first_host: watch::Sender::new(FirstHost::Starting),
             pause_at: BEFORE_FAULT.min(size - 1),
+            is_down: AtomicBool::new(false),
+            rejection: OnceLock::new(),
         })
     }
 
@@ -93,6 +109,20 @@ impl Ledger {
         self.first_host.send_replace(FirstHost::Resumed);
     }
 
+    /// Ends the paused write with an error, before it has marked its invoice.
+    pub fn fail_paused_write(&self) {
+        self.first_host.send_replace(FirstHost::Failed);
+    }
+
+    /// While the database is down, invoices can be sent, but neither listed nor marked.
+    pub fn set_down(&self, is_down: bool) {
+        self.is_down.store(is_down, SeqCst);
+    }
+
+    pub fn reject_bad_invoice(&self, rejection: Rejection) {
+        assert!(self.rejection.set(rejection).is_ok());
+    }
+
     /// Each write that is in progress keeps a reference to the ledger.
     pub fn is_idle(self: &Arc<Self>) -> bool {
         Arc::strong_count(self) == 1
@@ -108,22 +138,26 @@ pub struct Invoices {
 
 impl Invoices {
     pub async fn unsent(&self) -> Result<Vec<usize>> {
+        self.ensure_up()?;
         self.ledger.effects.lock().unwrap().has_second_run |= self.host == Host::Second;
         let invoices = self.ledger.invoices.lock().unwrap();
         Ok((0..invoices.len()).filter(|&id| !invoices[id].is_marked).collect())
     }
 
     pub async fn send_and_mark(self, id: usize) -> Result<()> {
-        self.send(id);
+        match self.ledger.rejection.get().filter(|_| id == BAD_INVOICE) {
+            Some(Rejection::ReturnError) => bail!("invoice {id} has no address"),
+            Some(Rejection::RecordAsProgress) => {
+                self.mark_as_undeliverable(id);
+                return Ok(());
+            }
+            None => self.send(id),
+        }
         if self.host == Host::First && id == self.ledger.pause_at {
-            self.ledger.first_host.send_replace(FirstHost::Paused);
-            self.ledger
-                .first_host
-                .subscribe()
-                .wait_for(|it| *it == FirstHost::Resumed)
-                .await?;
+            self.pause_once().await?;
         }
         sleep(WRITE_TIME).await;
+        self.ensure_up()?;
         self.mark(id);
         Ok(())
     }
@@ -134,6 +168,26 @@ impl Invoices {
             self.clone().send_and_mark(id).await?;
         }
         Ok(())
+    }
+
+    async fn pause_once(&self) -> Result<()> {
+        let mut state = self.ledger.first_host.subscribe();
+        if *state.borrow() == FirstHost::Starting {
+            self.ledger.first_host.send_replace(FirstHost::Paused);
+            let next = *state.wait_for(|it| *it != FirstHost::Paused).await?;
+            ensure!(next == FirstHost::Resumed, "the connection has broken");
+        }
+        Ok(())
+    }
+
+    fn ensure_up(&self) -> Result<()> {
+        ensure!(!self.ledger.is_down.load(SeqCst), "the database is down");
+        Ok(())
+    }
+
+    fn mark_as_undeliverable(&self, id: usize) {
+        self.ledger.invoices.lock().unwrap()[id].is_marked = true;
+        self.ledger.effects.lock().unwrap().missing -= 1;
     }
 
     fn send(&self, id: usize) {

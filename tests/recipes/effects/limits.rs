@@ -11,6 +11,7 @@ fn cell(shape: Shape, fault: Fault) -> &'static str {
         Fault::Stop => "the host stops",
         Fault::StopDuringSlowWrite => "has outlasted `close`",
         Fault::Crash => "The host crashes",
+        Fault::FailedWrite => "A write fails",
         Fault::Restart => "Redis restarts without data",
         Fault::CutOff => "the host is cut off for a lease",
         Fault::MaxHold => "`max_hold` passes",

@@ -56,7 +56,7 @@ pub async fn hourly(client: &Client, job: impl Job) -> Result<()> {
     Ok(())
 }
 
-async fn send_unsent(lock: &Lock, invoices: &Invoices) -> Result<()> {
+pub async fn send_unsent(lock: &Lock, invoices: &Invoices) -> Result<()> {
     for id in invoices.unsent().await? {
         lock.call_to_completion(|_| invoices.clone().send_and_mark(id)).await?;
     }

@@ -17,7 +17,9 @@ use scenario::Fault;
 mod forms;
 mod invoices;
 mod limits;
+mod long_jobs;
 mod manual;
+mod runner;
 mod scenario;
 
 /// A scenario that takes this long has hung.
@@ -33,6 +35,7 @@ async fn measure(form: &Form, fault: Fault) -> Result<Effects> {
 async fn check_taught_forms(fault: Fault) -> Result<()> {
     let mut forms = forms::taught();
     forms.retain(|form| form.takes_lock || fault != Fault::MaxHold);
+    forms.retain(|form| !form.records_failure || fault != Fault::FailedWrite);
     let check = |form: Form| async move {
         let effects = measure(&form, fault).await?;
         assert_eq!(
@@ -80,6 +83,11 @@ async fn stop_during_slow_write() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_write() -> Result<()> {
+    check_taught_forms(Fault::FailedWrite).await
+}
+
+#[tokio::test(start_paused = true)]
 async fn cut_off() -> Result<()> {
     check_taught_forms(Fault::CutOff).await
 }
@@ -121,5 +129,12 @@ async fn whole_job_within_call_once_is_rejected() -> Result<()> {
     for fault in [Fault::CutOff, Fault::MaxHold] {
         reject_whole_job_within_call_once(fault, BATCH - BEFORE_FAULT).await?;
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn bare_guard_is_rejected() -> Result<()> {
+    let effects = measure(&forms::bare_guard(), Fault::DroppedCaller).await?;
+    assert_eq!((effects.cut_short, effects.repeated), (1, 1));
     Ok(())
 }

@@ -8,17 +8,20 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, RemoteHandle};
 use lockwright::{Client, Guard, LockError};
 use tokio::task::spawn_local;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
 
 use super::forms::{Call, Form};
 use super::invoices::{BATCH, Effects, Host, Ledger};
 use crate::support::server::Server;
 use crate::support::slow_link::SlowLink;
 
-const LEASE: Duration = Duration::from_secs(30);
+pub const LEASE: Duration = Duration::from_secs(30);
 /// A crash is in real time, so its lease is shorter.
 const LEASE_BEFORE_CRASH: Duration = Duration::from_secs(6);
 const MAX_HOLD: Duration = Duration::from_secs(5);
+/// A host that has not stopped by then is killed.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Enough virtual time for the second host to take a lock that was released too early.
 const MOMENT: Duration = Duration::from_secs(1);
@@ -27,11 +30,13 @@ const MOMENT: Duration = Duration::from_secs(1);
 pub enum Fault {
     SlowLink,
     DroppedCaller,
-    /// The host drops the call, and closes its client.
+    /// The host drops the call, waits for its tracked tasks, and closes its client.
     Stop,
-    /// The same, but the write outlasts `close`, and the host exits.
+    /// The same, but the write outlasts `close` or the grace period, and the host exits.
     StopDuringSlowWrite,
     Crash,
+    /// The database fails the first host's write, after the invoice was sent.
+    FailedWrite,
     Restart,
     CutOff,
     MaxHold,
@@ -52,6 +57,7 @@ struct Scenario<'a> {
     redis: Option<Redis>,
     first: Client,
     second: Client,
+    first_tasks: TaskTracker,
     ledger: Arc<Ledger>,
 }
 
@@ -64,7 +70,7 @@ fn spawn(call: LocalBoxFuture<'static, Result<()>>) -> Caller {
     caller
 }
 
-async fn until(condition: impl Fn() -> bool) {
+pub async fn until(condition: impl Fn() -> bool) {
     while !condition() {
         sleep(POLL_INTERVAL).await;
     }
@@ -125,6 +131,7 @@ impl<'a> Scenario<'a> {
             redis,
             first: first.await?,
             second: Client::connect(url).await?,
+            first_tasks: TaskTracker::new(),
             ledger: Ledger::new(form.size()),
         })
     }
@@ -133,6 +140,10 @@ impl<'a> Scenario<'a> {
         let is_first = host == Host::First;
         Call {
             client: if is_first { &self.first } else { &self.second }.clone(),
+            tasks: match host {
+                Host::First => self.first_tasks.clone(),
+                Host::Second => TaskTracker::new(),
+            },
             invoices: self.ledger.open(host),
             max_hold: (is_first && self.fault == Fault::MaxHold).then_some(MAX_HOLD),
         }
@@ -187,7 +198,7 @@ impl<'a> Scenario<'a> {
             }
             Fault::Stop => {
                 drop(first);
-                tokio::join!(self.first.close(), self.resume_after(MOMENT));
+                tokio::join!(self.stop_first_host(), self.resume_after(MOMENT));
                 let at_exit = self.ledger.effects().by_first_host;
                 second.await?;
                 ensure!(
@@ -199,13 +210,23 @@ impl<'a> Scenario<'a> {
             Fault::StopDuringSlowWrite => {
                 drop(first);
                 let faults = self.first.faults()?;
-                self.first.close().await;
+                let _ = timeout(GRACE_PERIOD, self.stop_first_host()).await;
+                sleep(MOMENT).await;
+                ensure!(
+                    !self.ledger.effects().has_second_run,
+                    "the lock was released during the write"
+                );
                 faults.start_outage();
                 return second.await;
             }
             Fault::Crash => {
                 self.redis()?.link.set_round_trip(Duration::from_secs(3600));
                 return second.await;
+            }
+            Fault::FailedWrite => {
+                self.ledger.fail_paused_write();
+                ensure!(first.await.is_err(), "the failure was not reported");
+                second.await?;
             }
             Fault::Restart => {
                 let witness = self.first.lock("witness").await?;
@@ -254,6 +275,12 @@ impl<'a> Scenario<'a> {
             (self.form.run)(self.call(Host::Second)).await?;
         }
         Ok(())
+    }
+
+    async fn stop_first_host(&self) {
+        self.first_tasks.close();
+        self.first_tasks.wait().await;
+        self.first.close().await;
     }
 
     async fn resume_after(&self, delay: Duration) {
