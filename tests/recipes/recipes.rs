@@ -17,6 +17,8 @@ mod triggers;
 #[path = "../support"]
 #[allow(dead_code, reason = "these tests use a subset of the fixtures")]
 mod support {
+    pub mod frames;
+    pub mod proxy;
     pub mod resp;
     pub mod server;
     pub mod slow_link;

@@ -69,6 +69,8 @@ pub struct Form {
     pub waits_under_lock: bool,
     /// Whether a failed job completes its slot, so that no host continues it.
     pub records_failure: bool,
+    /// Whether the request after the work is the release that leaves a receipt on Redis.
+    pub leaves_receipt: bool,
     pub run: Rc<dyn Fn(Call) -> LocalBoxFuture<'static, Result<()>>>,
 }
 
@@ -86,6 +88,7 @@ impl Form {
             permits: None,
             waits_under_lock: false,
             records_failure: false,
+            leaves_receipt: false,
             run: Rc::new(move |call| run(call).boxed_local()),
         }
     }
@@ -107,6 +110,11 @@ impl Form {
 
     fn records_failure(mut self) -> Self {
         self.records_failure = true;
+        self
+    }
+
+    fn leaves_receipt(mut self) -> Self {
+        self.leaves_receipt = true;
         self
     }
 
@@ -161,7 +169,8 @@ fn writes_in_guides() -> Vec<Form> {
             ensure!(manual::write(lock, work).await == StatusCode::OK);
             Ok(())
         })
-        .takes_lock(),
+        .takes_lock()
+        .leaves_receipt(),
         Form::new("handler that borrows", OneWrite, |call| async move {
             let tasks = call.tasks.clone();
             tasks.spawn(async move { write_under_guard(&call).await }).await?
@@ -170,17 +179,20 @@ fn writes_in_guides() -> Vec<Form> {
         Form::new("in order", OneWrite, |call| async move {
             manual::run(&call.client, 7, call.invoices.job()).await
         })
-        .waits_for("jobs"),
+        .waits_for("jobs")
+        .leaves_receipt(),
         Form::new("skip if running", OneWrite, |call| async move {
             manual::purge_sessions(&call.client, call.invoices.job()).await
-        }),
+        })
+        .leaves_receipt(),
         Form::new("runner in a queue", OneWrite, |call| async move {
             stopping::run(call.queue(), pending::<()>(), call.invoices.job())
                 .await
                 .map(drop)
         })
         .waits_for("jobs")
-        .takes_lock(),
+        .takes_lock()
+        .leaves_receipt(),
         Form::new("runner in a pool", OneWrite, |call| async move {
             stopping::run(call.pool(), pending::<()>(), call.invoices.job()).await.map(drop)
         })
@@ -232,7 +244,8 @@ fn writes_in_recipes() -> Vec<Form> {
         Form::new("write lock", OneWrite, |call| async move {
             manual::count_down(&call.client.rw_lock("latch"), call.invoices.job()).await
         })
-        .waits_for("latch"),
+        .waits_for("latch")
+        .leaves_receipt(),
     ]
 }
 

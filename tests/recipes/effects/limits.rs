@@ -6,7 +6,7 @@ use super::scenario::Fault;
 
 fn cell(shape: Shape, fault: Fault) -> &'static str {
     let row = match fault {
-        Fault::SlowLink => return "Finishes", // the manual admits no limit
+        Fault::SlowLink | Fault::LostRequest | Fault::LostReply => return "Finishes", // the manual admits no limit
         Fault::DroppedCaller => "The caller is dropped",
         Fault::Stop => "the host stops",
         Fault::StopDuringSlowWrite => "has outlasted `close`",

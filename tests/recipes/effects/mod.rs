@@ -121,6 +121,18 @@ async fn slow_link() -> Result<()> {
     check_taught_forms(Fault::SlowLink).await
 }
 
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn lost_request() -> Result<()> {
+    check_taught_forms(Fault::LostRequest).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn lost_reply() -> Result<()> {
+    check_taught_forms(Fault::LostReply).await
+}
+
 #[tokio::test(start_paused = true)]
 async fn whole_job_within_call_once_is_rejected() -> Result<()> {
     for fault in [Fault::DroppedCaller, Fault::Stop] {

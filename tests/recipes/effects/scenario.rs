@@ -13,6 +13,7 @@ use tokio_util::task::TaskTracker;
 
 use super::forms::{Call, Form};
 use super::invoices::{BATCH, Effects, Host, Ledger};
+use crate::support::proxy::{self, Proxy};
 use crate::support::server::Server;
 use crate::support::slow_link::SlowLink;
 
@@ -29,6 +30,10 @@ const MOMENT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
     SlowLink,
+    /// The request that follows the write never arrives, so a renewal has to confirm the hold.
+    LostRequest,
+    /// That request is executed, and the connection breaks before its reply.
+    LostReply,
     DroppedCaller,
     /// The host drops the call, waits for its tracked tasks, and closes its client.
     Stop,
@@ -46,8 +51,10 @@ pub enum Fault {
 
 struct Redis {
     server: Server,
-    /// The first host's way to the server, except in a restart.
+    /// The first host's way to the server, if it is slow or crashes.
     link: SlowLink,
+    /// The same, if a request or a reply is lost.
+    proxy: Proxy,
 }
 
 struct Scenario<'a> {
@@ -106,23 +113,33 @@ pub async fn run(form: &Form, fault: Fault) -> Result<Effects> {
 
 impl<'a> Scenario<'a> {
     async fn new(form: &'a Form, fault: Fault) -> Result<Self> {
-        let redis = matches!(fault, Fault::SlowLink | Fault::Crash | Fault::Restart).then(|| {
+        use Fault::{Crash, LostReply, LostRequest, Restart};
+
+        let needs_redis = matches!(
+            fault,
+            Fault::SlowLink | LostRequest | LostReply | Crash | Restart
+        );
+        let redis = needs_redis.then(|| {
             let server = Server::start();
             let link = SlowLink::to(server.port());
-            Redis { server, link }
+            let proxy = Proxy::to(server.port());
+            Redis {
+                server,
+                link,
+                proxy,
+            }
         });
         let url = match &redis {
             Some(redis) => redis.server.url() + "?unavailable_after=60s",
             None => format!("memory://{}", fastrand::u64(..)),
         };
         let first = match (&redis, fault) {
-            (Some(redis), Fault::Crash) => {
-                Client::connect(redis.link.url()).lease(LEASE_BEFORE_CRASH)
-            }
+            (Some(redis), Crash) => Client::connect(redis.link.url()).lease(LEASE_BEFORE_CRASH),
             (Some(redis), Fault::SlowLink) => {
                 redis.link.set_round_trip(Duration::from_millis(200));
                 Client::connect(redis.link.url())
             }
+            (Some(redis), LostRequest | LostReply) => Client::connect(redis.proxy.url()),
             _ => Client::connect(&url).lease(LEASE),
         };
         Ok(Self {
@@ -190,6 +207,12 @@ impl<'a> Scenario<'a> {
             Fault::SlowLink => {
                 self.ledger.resume();
                 tokio::try_join!(first, second)?;
+            }
+            Fault::LostRequest => {
+                self.disturb_next_request(proxy::Fault::Drop, first, second).await?
+            }
+            Fault::LostReply => {
+                self.disturb_next_request(proxy::Fault::TruncateReply(0), first, second).await?;
             }
             Fault::DroppedCaller => {
                 drop(first);
@@ -274,6 +297,27 @@ impl<'a> Scenario<'a> {
         if !self.ledger.effects().has_second_run {
             (self.form.run)(self.call(Host::Second)).await?;
         }
+        Ok(())
+    }
+
+    async fn disturb_next_request(
+        &mut self,
+        fault: proxy::Fault,
+        first: Caller,
+        second: Caller,
+    ) -> Result<()> {
+        let pattern = if self.form.leaves_receipt {
+            "\r\nfinish\r\n"
+        } else {
+            "EVALSHA"
+        };
+        self.redis()?.proxy.inject(pattern, fault, 1);
+        self.ledger.resume();
+        tokio::try_join!(first, second)?;
+        ensure!(
+            self.redis()?.proxy.clear_faults() == 0,
+            "no such request was sent"
+        );
         Ok(())
     }
 
