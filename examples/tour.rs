@@ -1,5 +1,5 @@
-//! The three jobs: a recursion that re-enters its lock, a cache that a writer invalidates, and jobs
-//! that run in FIFO order.
+//! The three jobs: a recursion that re-enters its lock, data that is mostly read, under a read/write
+//! lock or in a cache, and jobs that run in FIFO order.
 //!
 //! ```sh
 //! cargo run --example tour                              # in memory
@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use lockwright::{Client, Lock};
 use tokio::sync::mpsc;
 
@@ -23,6 +23,7 @@ async fn main() -> Result<()> {
 
     let total = sum(&web.lock("ledger"), &[1, 2, 3]).await?;
     println!("reentrant lock: 4 nested calls add up to {total}");
+    read_write(&web, &worker).await?;
     cache(&web, &worker).await?;
     jobs([&web, &worker]).await?;
 
@@ -37,6 +38,24 @@ async fn sum(ledger: &Lock, entries: &[u32]) -> Result<u32> {
         [first, rest @ ..] => Ok(first + Box::pin(sum(ledger, rest)).await?),
     };
     ledger.call(work).await
+}
+
+async fn read_write(one: &Client, other: &Client) -> Result<()> {
+    let (here, there) = (one.rw_lock("config"), other.rw_lock("config"));
+    let readers = [here.read().await?, there.read().await?];
+    let is_excluded = there.write().try_lock().await?.is_none();
+    ensure!(is_excluded, "a writer has joined the readers");
+    println!(
+        "read/write lock: {} readers share it, and exclude a writer",
+        readers.len()
+    );
+
+    drop(readers);
+    let save = async |_| {
+        println!("read/write lock: the writer follows them");
+        Ok(())
+    };
+    there.write().call_to_completion(save).await
 }
 
 async fn cache(reader: &Client, writer: &Client) -> Result<()> {

@@ -58,6 +58,9 @@
 //! | All of several names, or any one of them | [`Client::lock_all`], [`Client::lock_any`] |
 //! | A scheduled job that runs once per fleet | [`Lock::call_once`] |
 //!
+//! Awaiting a lock returns a [`Guard`]. **A guard alone is not reentrant:** locking the same name
+//! again under it deadlocks. [`Lock`] lists the ways to acquire a lock and to run work under it.
+//!
 //! # Losing a lock
 //!
 //! A lock is a lease, which expires if its holder crashes (after 30 s by default). A live holder

@@ -37,19 +37,23 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 ///
 /// # Running work under a lock
 ///
-/// **Reads use `call`. Writes use `call_to_completion`, and take all their locks first.** A job of
-/// many writes runs in `call` or [`call_once`](Lock::call_once), and uses `call_to_completion` for each.
+/// Choose how to acquire the lock, which returns a [`Guard`], and then how to run work under that.
+/// Any row combines with any column. The cells have the shorthand, where there is one.
 ///
-/// | Method | Use it for | If the lock is lost, or the caller is dropped |
-/// |---|---|---|
-/// | [`call`](Lock::call) | A read, or other work that can stop at any `await` | The work is cancelled |
-/// | [`call_to_completion`](Lock::call_to_completion) | One write, such as a transaction, a payment or a change of cached data | The work continues |
-/// | [`try_call`](Lock::try_call) | A read that is skipped if the lock is held | The work is cancelled |
-/// | [`lock`](Lock::lock) | A [`Guard`] to store or move, where the critical section is not one closure | A loss cancels nothing. Dropping the guard releases the lock |
+/// | | Wait: [`lock`](Lock::lock) | Do not wait: [`try_lock`](Lock::try_lock) | Wait for a time: [`try_lock_for`](Lock::try_lock_for) |
+/// |---|---|---|---|
+/// | A read: [`Guard::call`] | [`call`](Lock::call) | [`try_call`](Lock::try_call) | [`timeout`](Lock::timeout), then `call` |
+/// | One write: [`Guard::call_to_completion`] | [`call_to_completion`](Lock::call_to_completion) | | `timeout`, then `call_to_completion` |
+/// | Blocking work: [`Guard::with_blocking`] | | | |
 ///
-/// The first three release the lock when the work ends, and let the work
-/// [re-enter](Lock#re-entry) it. They return the work's own error type, which must implement
-/// `From<LockError>`. [`timeout`](Lock::timeout) limits the wait for the lock.
+/// If the lock is lost or the caller is dropped, `call` cancels its work, and the other two let it
+/// finish. So **reads use `call`. Writes use `call_to_completion`, and take all their locks first.**
+/// A job of many writes runs in `call` or [`call_once`](Lock::call_once), and uses
+/// `call_to_completion` for each.
+///
+/// All three release the lock when the work ends, and let the work [re-enter](Lock#re-entry) it. The
+/// first two return the work's own error type, which must implement `From<LockError>`. After a
+/// `timeout` they fail, whereas `try_lock_for` returns `None`.
 ///
 /// # Examples
 ///
@@ -70,18 +74,15 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 6
 /// # }
 /// ```
 ///
-/// # Other ways
+/// # Special cases
 ///
 /// | Method | Use it to | If the lock is lost, the work |
 /// |---|---|---|
 /// | [`call_once`](Lock::call_once) | Run a scheduled job on one host | Is cancelled |
 /// | [`blocking_call`](Lock::blocking_call) | Read or write in synchronous code | Continues |
-/// | [`try_lock`](Lock::try_lock), [`try_lock_for`](Lock::try_lock_for) | Get a guard, or `None` if the lock stays held | Continues |
-/// | [`with`](Lock::with), [`try_with_for`](Lock::try_with_for) | Run work that cannot fail, or keep its output after a loss | Is cancelled |
-/// | [`Guard::call`], [`Guard::with`] | Run work under a guard that you already have | Is cancelled |
-/// | [`Guard::call_to_completion`] | Write under a guard that you already have | Continues |
-/// | [`Guard::with_blocking`] | Run CPU-bound work from async code | Continues |
+/// | [`with`](Lock::with), [`try_with_for`](Lock::try_with_for), [`Guard::with`] | Run work that cannot fail, or keep its output after a loss | Is cancelled |
 /// | [`Guard::run`] | Run a future that does not lock this name again | Is cancelled |
+/// | A bare [`Guard`] | Hold the lock where the critical section is not one closure. Dropping it releases the lock | Continues |
 ///
 /// Work cannot re-enter a bare guard, except in the scope of an [`Owner`]. The same holds under
 /// `Guard::run`, unless that guard is itself a re-entry.

@@ -331,6 +331,19 @@ fn nightly_job_runs_once(backend: Backend) {
     );
 }
 
+on_both_backends!(rw_lock_shows_each_rule);
+fn rw_lock_shows_each_rule(backend: Backend) {
+    let rules = [
+        "two readers share",
+        "a writer waits",
+        "a later reader has to wait",
+        "the writer saves",
+        "after a downgrade",
+        "is refused",
+    ];
+    assert_prints(backend, "rw_lock", &rules);
+}
+
 on_both_backends!(semaphore_limits_concurrent_calls);
 fn semaphore_limits_concurrent_calls(backend: Backend) {
     let text = output(backend, "semaphore", &[]);
