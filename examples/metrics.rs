@@ -21,8 +21,11 @@ async fn main() -> Result<()> {
 
     let client = Client::connect(support::url()).await?;
     let customers = (0..20).map(async |_| {
-        let work = async { tokio::time::sleep(Duration::from_millis(5)).await };
-        anyhow::Ok(client.lock("stock").await?.run(work).await?)
+        let work = async |_| {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            anyhow::Ok(())
+        };
+        client.lock("stock").call(work).await
     });
     try_join_all(customers).await?;
     print!("{}", prometheus.render());

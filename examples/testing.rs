@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use lockwright::Client;
+use lockwright::{Client, LockError};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
@@ -14,11 +14,15 @@ async fn nightly_report(client: &Client, job: impl Future<Output = ()>) -> Resul
     let Some(guard) = client.lock("report").max_hold(HOUR).try_lock().await? else {
         return Ok("skipped");
     };
-    Ok(if guard.run(job).await.is_ok() {
-        "done"
-    } else {
-        "timed out"
-    })
+    let report = async |_| {
+        job.await;
+        Ok(())
+    };
+    match guard.call(report).await {
+        Ok(()) => Ok("done"),
+        Err(LockError::Interrupted { .. }) => Ok("timed out"),
+        Err(error) => Err(error.into()),
+    }
 }
 
 #[tokio::main]

@@ -9,17 +9,18 @@ use lockwright::{Client, ConnectError, LockError};
 
 mod support;
 
-async fn warm_up() {
+async fn warm_up() -> Result<()> {
     println!("the cache is warm");
+    Ok(())
 }
 
 async fn warm_up_once(client: &Client) -> Result<()> {
     match client.lock("warm-up").fail_fast().try_lock().await {
-        Ok(Some(guard)) => guard.run(warm_up()).await?,
+        Ok(Some(guard)) => guard.call(|_| warm_up()).await?,
         Ok(None) => println!("another process is warming the cache"),
         Err(LockError::Unavailable(cause)) => {
             eprintln!("continuing without a lock: {cause}");
-            warm_up().await;
+            warm_up().await?;
         }
         Err(error) => return Err(error.into()), // do not mask configuration errors
     }
@@ -37,7 +38,7 @@ async fn main() -> Result<()> {
         .await;
     if let Err(ConnectError::Unavailable(cause)) = connected {
         println!("continuing without a lock: {cause}");
-        warm_up().await;
+        warm_up().await?;
     }
     Ok(())
 }

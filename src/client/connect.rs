@@ -269,8 +269,9 @@ impl Connect {
     /// * `try_lock` from another client, or through another kind of lock, finds it held.
     /// * If the process is killed, others wait for up to one lease.
     ///
-    /// An idle lock is released after two thirds of a lease. Fair locks and semaphore permits are
-    /// never retained. The Redisson backend rejects this option.
+    /// An idle lock is released after two thirds of a lease. Fair locks, semaphore permits and locks
+    /// under which `call_to_completion` has run are never retained. The Redisson backend rejects this
+    /// option.
     ///
     /// # Examples
     ///

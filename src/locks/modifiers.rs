@@ -51,8 +51,8 @@ impl Lock {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = lockwright::Client::connect("memory://").await?;
     /// let report = client.lock("report").max_hold(Duration::from_secs(3600));
-    /// let hung_work = std::future::pending::<()>();
-    /// assert!(report.await?.run(hung_work).await.is_err());
+    /// let hung_work = |_| std::future::pending::<anyhow::Result<()>>();
+    /// assert!(report.call(hung_work).await.is_err());
     /// # Ok(())
     /// # }
     /// ```

@@ -79,7 +79,7 @@ impl Results {
         let published: Vec<_> = published.collect();
         replace_table(RATES_PAGE, &self.throughput(&published))?;
         match self.comparison {
-            Comparison::Guards => replace_table(RATIOS_PAGE, &self.headlines()),
+            Comparison::Guards => replace_table(RATES_PAGE, &self.headlines()),
             Comparison::Writes => {
                 replace_table(RATIOS_PAGE, &self.arrival_waits(&published))?;
                 replace_table(RATIOS_PAGE, &self.write_headlines())
