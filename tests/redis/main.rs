@@ -34,6 +34,7 @@ mod fail_fast;
 mod failover;
 mod fair_pool;
 mod foreign_data;
+mod full_valkey;
 mod idle_waiters;
 mod late_requests;
 mod lazy;

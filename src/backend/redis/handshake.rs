@@ -8,9 +8,9 @@ use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Subscription;
 use super::error::{UNSUPPORTED_VERSION, is_closed_connection};
 use super::raw_connection::RawConnection;
-use super::scripts;
+use super::scripts::{self, Script};
 use crate::protocol::{BackendError, Cause, Result};
-use crate::runtime::try_join_all;
+use crate::runtime::{join_all, try_join_all};
 
 /// Reports the server's version, mode and role, and needs no ACL permission.
 pub const HELLO: &[&str] = &["HELLO", "3"];
@@ -80,12 +80,16 @@ pub async fn establish(
     );
     let hello = hello?;
     check_server(config, &hello)?;
-    may_load?;
+    // A full Valkey 9.2 refuses SCRIPT LOAD, but holders must still be able to renew and release.
+    if let Err(error) = may_load
+        && *error.cause() != Cause::OutOfMemory
+    {
+        return Err(error);
+    }
     numsub?;
     connection.set_round_trip_time(started_at.elapsed().min(RESPONSE_TIMEOUT));
     if loading == Loading::Always || !has_marker {
-        let sources = needed.iter().map(|script| script.source).chain([&*marker]);
-        load_in_order(&connection, sources.collect()).await?;
+        load(&connection, &needed, &marker).await?;
     }
     if let Some(min_uptime) = config.min_uptime {
         let info = connection.send(&["INFO", "server"]).await?.concat();
@@ -119,10 +123,23 @@ fn explain_closed_connection(error: BackendError) -> BackendError {
     })
 }
 
-async fn load_in_order(connection: &RawConnection, sources: Vec<&str>) -> Result<()> {
-    let commands: Vec<_> = sources.iter().map(|source| ["SCRIPT", "LOAD", source]).collect();
-    try_join_all(commands.iter().map(|command| connection.send(command))).await?;
-    Ok(())
+/// Sends the scripts, and then their marker.
+async fn load(connection: &RawConnection, scripts: &[&Script], marker: &str) -> Result<()> {
+    let sources = || scripts.iter().map(|script| script.source).chain([marker]);
+    let commands = Vec::from_iter(sources().map(|source| ["SCRIPT", "LOAD", source]));
+    let refusal = match try_join_all(commands.iter().map(|it| connection.send(it))).await {
+        Err(error) if *error.cause() == Cause::OutOfMemory => error,
+        result => return result.map(drop),
+    };
+    // A full Valkey 9.2 still stores the script of an EVAL, even if it fails. Without keys, ours
+    // change nothing. The ACL may deny this, but another client may have sent the scripts.
+    let commands = Vec::from_iter(sources().map(|source| ["EVAL", source, "0"]));
+    join_all(commands.iter().map(|command| connection.send(command))).await;
+    if connection.can_run(marker).await {
+        Ok(())
+    } else {
+        Err(refusal)
+    }
 }
 
 /// Checks the version, mode and role in a reply to [`HELLO`].
