@@ -108,6 +108,11 @@ impl Request {
         }
     }
 
+    /// Returns whether the request leaves permits for others, as that of a reader does.
+    pub fn admits_other_holders(&self) -> bool {
+        self.permits < self.limit
+    }
+
     /// Creates the minimal request that [`Operation::Revoke`] needs.
     pub fn for_ticket(lock: &str, ticket: &str) -> Self {
         Self::new(

@@ -12,8 +12,30 @@
 use crate::runner::{Setup, backend, case_tests};
 use crate::support::service::Service;
 
+/// The direct cases that depend most on how a waiter learns of a handoff.
+macro_rules! queue_cases {
+    ($attribute:meta) => {
+        case_tests! {
+            #[$attribute]
+            fair_lock: [
+                waiters_acquire_in_fifo_order,
+                fair_pool_admits_tasks_in_fifo_order: Semaphores,
+                fair_readers_and_writers_keep_their_order: FairRwLocks,
+            ],
+            semaphore: [
+                try_lock_finds_free_permits_beside_local_waiters: Semaphores,
+                limits_concurrent_holders: Semaphores,
+                weighted_acquire_is_not_starved: Semaphores,
+                mismatched_permit_count_is_refused: Semaphores,
+                permits_are_not_reentrant: Semaphores,
+            ],
+        }
+    };
+}
+
 macro_rules! direct_cases {
     ($attribute:meta) => {
+        queue_cases!($attribute);
         case_tests! {
             #[$attribute]
             lock: [
@@ -23,11 +45,6 @@ macro_rules! direct_cases {
                 dropped_guard_is_released_before_next_acquire,
                 try_lock_for_respects_its_timeout,
                 keep_free_retains_an_idle_lock: Caching,
-            ],
-            fair_lock: [
-                waiters_acquire_in_fifo_order,
-                fair_pool_admits_tasks_in_fifo_order: Semaphores,
-                fair_readers_and_writers_keep_their_order: FairRwLocks,
             ],
             label: [
                 holders_and_waiters_show_their_labels,
@@ -94,13 +111,6 @@ macro_rules! direct_cases {
                 value_is_never_stale: Caching,
                 changed_misses_no_write: Caching,
                 changed_compares_with_the_given_value: Caching,
-            ],
-            semaphore: [
-                try_lock_finds_free_permits_beside_local_waiters: Semaphores,
-                limits_concurrent_holders: Semaphores,
-                weighted_acquire_is_not_starved: Semaphores,
-                mismatched_permit_count_is_refused: Semaphores,
-                permits_are_not_reentrant: Semaphores,
             ],
             multi_lock: [
                 lock_all_never_deadlocks,
@@ -280,6 +290,9 @@ backend!(
     postgres,
     Setup::Shared(Service::postgres)
 );
+
+#[cfg(feature = "postgres")]
+backend!(#[ignore = "needs PostgreSQL"] pgbouncer, Setup::PgBouncer, runs: [queue_cases]);
 
 #[cfg(feature = "mysql")]
 backend!(

@@ -22,6 +22,9 @@ pub enum Setup {
     Redlock,
     /// One server for all concurrently running cases, with a namespace per case.
     Shared(fn() -> Service),
+    /// A shared PostgreSQL server behind PgBouncer, in transaction mode.
+    #[cfg(feature = "postgres")]
+    PgBouncer,
     /// A shared primary behind Sentinels.
     Sentinel,
     /// A shared Redis Cluster of three shards.
@@ -85,6 +88,14 @@ impl Runner {
             Setup::Redis => Backend::redis(),
             Setup::Redlock => Backend::redlock(),
             Setup::Shared(start) => self.shared(name, || Deployment::Service(start())),
+            #[cfg(feature = "postgres")]
+            Setup::PgBouncer => self.shared(name, || {
+                let server = Service::postgres();
+                Deployment::Pooled {
+                    pooler: Service::pgbouncer(&server),
+                    _server: server,
+                }
+            }),
             Setup::Sentinel => {
                 self.shared(name, || Deployment::Sentinel(block_on(Group::start(0))))
             }

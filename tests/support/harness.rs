@@ -30,6 +30,7 @@ pub enum Backend {
 
 pub enum Deployment {
     Service(Service),
+    Pooled { pooler: Service, _server: Service },
     Sentinel(Group),
     Cluster(Cluster),
     RedissonCluster(Cluster),
@@ -40,6 +41,7 @@ impl Deployment {
     pub fn url(&self) -> String {
         match self {
             Self::Service(service) => service.url(),
+            Self::Pooled { pooler, .. } => pooler.url(),
             Self::Sentinel(group) => group.url(),
             Self::Cluster(cluster) => cluster.url(),
             Self::RedissonCluster(cluster) => cluster.redisson_url(),

@@ -1,4 +1,4 @@
-//! Background work: sweeping expired rows, and polling for notifications that a pooler drops.
+//! Background work: sweeping expired rows, and polling for what a pooler keeps from holders.
 //!
 //! A client sweeps when it connects, and then every two leases, up to [`MAX_SWEEP_INTERVAL`].
 //! Behind a pooler, it polls for its holds every [`POLL_INTERVAL`]. It assumes one whenever the

@@ -6,7 +6,7 @@
 //! durably on every schema version, whatever the default of `synchronous_commit`.
 //!
 //! Start with `sql/README.md`, the guide to the locking rules. [`connection`] batches requests and
-//! reconnects, and [`maintenance`] runs in the background.
+//! reconnects, and [`maintenance`] and [`handoffs`] run in the background.
 
 mod config;
 mod connection;
@@ -15,6 +15,7 @@ mod encryption;
 mod error;
 mod events;
 mod executor;
+mod handoffs;
 mod keys;
 mod maintenance;
 mod precondition;
@@ -27,10 +28,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::Instant;
 
 use self::config::Config;
 use self::connection::{Command, Connection, LockCall};
 use self::events::EventSink;
+use self::handoffs::Handoffs;
 use self::keys::Keys;
 use self::maintenance::Maintenance;
 use self::schema::SchemaVersion;
@@ -92,12 +95,15 @@ pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, Co
         sink.clone(),
         closer.signal(),
     ));
+    let handoffs = Arc::new(Handoffs::new(connection.clone(), sink.clone()));
+    tokio::spawn(closer.signal().until_closed(handoffs.clone().run()));
     let maintenance = Arc::new(Maintenance::new(connection.clone(), sink));
     let upkeep = maintenance.clone().run(options.lease);
     tokio::spawn(closer.signal().until_closed(upkeep));
     let backend = Arc::new(PostgresBackend {
         connection,
         closer,
+        handoffs,
         maintenance,
         policy,
         keys,
@@ -109,6 +115,7 @@ pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, Co
 
 struct PostgresBackend {
     connection: Arc<Connection>,
+    handoffs: Arc<Handoffs>,
     maintenance: Arc<Maintenance>,
     closer: Closer,
     policy: ConnectionPolicy,
@@ -176,9 +183,14 @@ impl PostgresBackend {
 #[async_trait]
 impl Backend for PostgresBackend {
     fn capabilities(&self) -> Capabilities {
-        match self.connection.info().map(|info| info.schema) {
+        let info = self.connection.info();
+        let for_schema = match info.map(|info| info.schema) {
             Some(SchemaVersion::V1) => V1_CAPABILITIES,
             _ => CAPABILITIES,
+        };
+        Capabilities {
+            polls_for_handoffs: info.is_some_and(|info| info.is_shared),
+            ..for_schema
         }
     }
 
@@ -199,7 +211,9 @@ impl Backend for PostgresBackend {
             self.raise_token(request, token).await?;
         }
         self.maintenance.on_request(operation, &request.ticket);
+        self.handoffs.on_request(operation, request);
         let call = LockCall::new(operation, self.keys.qualify(&request.lock), request);
+        let sent_at = Instant::now();
         let mut reply = self.execute(call, request).await?;
         self.policy.observe(operation, request);
         if reply == Reply::Deadlock {
@@ -210,6 +224,7 @@ impl Backend for PostgresBackend {
         if self.is_own_ticket(&request.ticket) {
             self.maintenance.on_reply(operation, &request.ticket, reply);
         }
+        self.handoffs.on_reply(operation, request, reply, sent_at);
         Ok(reply)
     }
 

@@ -8,6 +8,7 @@ mod database;
 #[cfg(feature = "cli")]
 mod doctor;
 mod durability;
+mod handoffs;
 mod maintenance;
 mod pgpool;
 mod pipelining;
@@ -24,6 +25,7 @@ mod waiters;
 
 use lockwright::Client;
 
+pub use self::handoffs::POLLING_PERIOD;
 use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::RECHECK_ALLOWANCE;
 use crate::scenarios::run_fault_scenarios;
@@ -126,7 +128,7 @@ async fn cached_value_expires_when_the_server_is_unresponsive() -> Result {
     Ok(())
 }
 
-/// Transaction pooling does not deliver notifications, so waiters fall back to polling.
+/// Transaction pooling does not deliver notifications, so waiters poll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
 async fn works_behind_pgbouncer() -> Result {

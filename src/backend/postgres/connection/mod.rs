@@ -123,6 +123,11 @@ impl Connection {
         self.state.borrow().as_ref().ok().map(|session| session.info)
     }
 
+    /// Returns whether there is a session, and it receives no notifications.
+    pub fn is_shared(&self) -> bool {
+        self.info().is_some_and(|info| info.is_shared)
+    }
+
     /// Like [`Connection::info`], but waits briefly during a reconnect.
     pub async fn wait_for_info(&self) -> Result<SessionInfo> {
         Ok(self.wait_until_connected().await?.info)

@@ -1,0 +1,120 @@
+//! Polls for handoffs behind a transaction pooler, which drops their notifications.
+//!
+//! One read serves all of a client's waiters, at the times that the [`schedule`] sets. A poll decides
+//! nothing: a waiter that it wakes confirms the grant itself.
+
+mod schedule;
+
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use self::schedule::Schedule;
+use super::connection::Connection;
+use super::events::EventSink;
+use crate::protocol::{Event, Operation, Reply, Request};
+use crate::sync::MutexExt;
+
+/// For a space-separated list of tickets, returns each that is no longer queued, and
+/// `<ticket> <position>` for the first of the others in each queue.
+///
+/// `+ 0` keeps the planner from walking the primary key through the rows of all locks.
+const POLL: &str = "
+    WITH own AS (
+        SELECT id, lock, place, place IS NOT NULL AND token IS NULL AS is_queued
+        FROM unnest(string_to_array($1, ' ')) id LEFT JOIN lockwright.ticket ON ticket = id
+    )
+    (SELECT id FROM own WHERE NOT is_queued ORDER BY place)
+    UNION ALL
+    SELECT id || ' ' || count(ahead.place)
+    FROM (SELECT DISTINCT ON (lock) * FROM own WHERE is_queued ORDER BY lock, place) front
+    LEFT JOIN lockwright.ticket ahead
+        ON ahead.lock = front.lock AND ahead.token IS NULL AND ahead.place + 0 < front.place
+    GROUP BY id";
+
+pub struct Handoffs {
+    connection: Arc<Connection>,
+    events: EventSink,
+    schedule: Mutex<Schedule>,
+    rescheduled: Notify,
+}
+
+impl Handoffs {
+    pub fn new(connection: Arc<Connection>, events: EventSink) -> Self {
+        Self {
+            connection,
+            events,
+            schedule: Mutex::new(Schedule::new()),
+            rescheduled: Notify::new(),
+        }
+    }
+
+    /// Forgets a waiter that leaves, whether or not its release succeeds.
+    pub fn on_request(&self, operation: Operation, request: &Request) {
+        if operation == Operation::Release {
+            self.schedule.lock_unpoisoned().forget(request);
+        }
+    }
+
+    pub fn on_reply(
+        &self,
+        operation: Operation,
+        request: &Request,
+        reply: Reply,
+        sent_at: Instant,
+    ) {
+        let mut schedule = self.schedule.lock_unpoisoned();
+        match (operation, reply) {
+            (_, Reply::Queued { position }) if self.connection.is_shared() => {
+                schedule.on_queued(request, position, sent_at.elapsed());
+            }
+            (Operation::Acquire, Reply::Granted(_)) => schedule.on_granted(request),
+            (Operation::Release, _) => schedule.on_released(request),
+            _ => return,
+        }
+        if schedule.waits_for(&request.lock) {
+            self.rescheduled.notify_one();
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            let next_poll = self.schedule.lock_unpoisoned().next_poll();
+            match next_poll {
+                Some(time) if time <= Instant::now() => self.poll().await,
+                Some(time) => drop(timeout_at(time, self.rescheduled.notified()).await),
+                None => self.rescheduled.notified().await,
+            }
+        }
+    }
+
+    async fn poll(&self) {
+        let locks = self.schedule.lock_unpoisoned().begin_poll();
+        let tickets = Vec::from_iter(locks.keys().map(|ticket| &**ticket)).join(" ");
+        let sent_at = Instant::now();
+        let rows = self.connection.list(POLL, &[&tickets]).await;
+
+        let mut schedule = self.schedule.lock_unpoisoned();
+        let Ok(rows) = rows else {
+            return schedule.on_failed_poll(locks.values());
+        };
+        schedule.end_poll(sent_at.elapsed());
+        for row in &rows {
+            let (ticket, position) = row.split_once(' ').unwrap_or((row, ""));
+            let Some((ticket, lock)) = locks.get_key_value(ticket) else {
+                continue;
+            };
+            if let Ok(position) = position.parse() {
+                schedule.on_front(lock, ticket, position);
+            } else if schedule.on_dequeued(lock, ticket) {
+                let (lock, ticket) = (lock.clone(), ticket.clone());
+                self.events.send(Event::Recheck { lock, ticket });
+            }
+        }
+        for lock in locks.values() {
+            schedule.poll_again_unless_front_is_known(lock);
+        }
+    }
+}
