@@ -33,6 +33,8 @@ mod etcd;
     feature = "zookeeper"
 ))]
 mod mass_release;
+#[cfg(any(feature = "driver", feature = "postgres"))]
+mod missed_handoffs;
 #[cfg(any(feature = "driver", feature = "mysql", feature = "postgres"))]
 mod missed_writer;
 #[cfg(feature = "mysql")]

@@ -1,11 +1,14 @@
 //! What one client's waiters for one lock share: who rechecks, whether others do, and whether
 //! the backend responds.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
+use super::arrival::Arrival;
 use crate::engine::session::waiting::Gauge;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
@@ -20,14 +23,14 @@ const OUTAGE_STALE_AFTER: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub struct Waiters {
     queued: AtomicUsize,
-    last_recheck: Mutex<Option<Recheck>>,
+    last_recheck: Mutex<Option<Box<Recheck>>>,
+    missed_handoff: OnceLock<Box<Notify>>,
     last_poll: Mutex<Option<Box<IdlePoll>>>,
     outage: Mutex<Option<Box<Outage>>>,
 }
 
-#[derive(Clone, Copy)]
 struct Recheck {
-    ticket_sequence: u64,
+    sender: Arrival,
     sent_at: Instant,
 }
 
@@ -77,21 +80,33 @@ impl Waiters {
 
     /// Returns how long a ticket can postpone its recheck, or `None` if it should send one now.
     ///
-    /// The oldest ticket rechecks for all: it is the first to be granted the lock, and any request
-    /// makes the backend remove expired holders.
-    pub fn recheck_delay(&self, ticket_sequence: u64, interval: Duration) -> Option<Duration> {
+    /// A ticket rechecks for those behind it: while it is queued, so are they, and any request makes
+    /// the backend remove expired holders.
+    pub(super) fn recheck_delay(&self, arrival: &Arrival, interval: Duration) -> Option<Duration> {
         let mut last_recheck = self.last_recheck.lock_unpoisoned();
         let delay = last_recheck
-            .filter(|last| last.ticket_sequence < ticket_sequence)
+            .as_ref()
+            .filter(|last| last.sender.precedes(arrival))
             .map(|last| interval.saturating_sub(last.sent_at.elapsed()))
             .filter(|delay| !delay.is_zero());
         if delay.is_none() {
-            *last_recheck = Some(Recheck {
-                ticket_sequence,
+            *last_recheck = Some(Box::new(Recheck {
+                sender: *arrival,
                 sent_at: Instant::now(),
-            });
+            }));
         }
         delay
+    }
+
+    /// Reports that a recheck has found a grant, so that it says nothing about the tickets behind it.
+    pub fn on_missed_handoff(&self) {
+        *self.last_recheck.lock_unpoisoned() = None;
+        self.missed_handoff.get().inspect(|missed| missed.notify_waiters());
+    }
+
+    /// Completes at the next call of [`on_missed_handoff`](Self::on_missed_handoff).
+    pub fn missed_handoff(&self) -> Notified<'_> {
+        self.missed_handoff.get_or_init(Box::default).notified()
     }
 
     /// Returns whether a poll is due. If so, the caller has to send it, and the next is postponed.
@@ -170,11 +185,13 @@ mod tests {
         let margin = Duration::from_nanos(500);
         for _ in 0..10_000 {
             let waiters = Waiters::default();
-            *waiters.last_recheck.lock_unpoisoned() = Some(Recheck {
-                ticket_sequence: 1,
+            let arrival = |sequence| Arrival::after_reply(None, sequence, Instant::now(), sequence);
+            let (sender, follower) = (arrival(1), arrival(2));
+            *waiters.last_recheck.lock_unpoisoned() = Some(Box::new(Recheck {
+                sender,
                 sent_at: Instant::now() - RECHECK_INTERVAL + margin,
-            });
-            while let Some(delay) = waiters.recheck_delay(2, RECHECK_INTERVAL) {
+            }));
+            while let Some(delay) = waiters.recheck_delay(&follower, RECHECK_INTERVAL) {
                 assert!(delay <= margin);
             }
         }

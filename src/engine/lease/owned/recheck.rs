@@ -10,12 +10,17 @@
 //! | Very many names that cannot be batched | [`RELAXED_RECHECK_INTERVAL`] |
 //! | Far back in a queue in which others recheck | Longer: see [`backoff`](super::backoff) |
 //! | A backend without events | Shorter towards the head of the queue |
+//!
+//! A client's first waiter for a lock rechecks for those behind it. If that finds a grant, an event is
+//! missing, and others may have been granted the lock with it. Their grants would expire before each
+//! had become the first, so they all recheck. A waiter still sends at most one recheck per interval.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{OwnedTicket, Wait};
+use crate::engine::lease::arrival::Arrival;
 use crate::protocol::timing::{MAX_DELEGATION, MIN_LEASE_TO_RELAX, RECHECK_INTERVAL};
 use crate::protocol::{HANDOFF_LEASE, RELAXED_RECHECK_INTERVAL, Request, TicketTags};
 
@@ -104,7 +109,12 @@ impl OwnedTicket {
     }
 
     /// Completes when this ticket should repeat its request.
-    pub(super) async fn recheck_due(&self, wait: &Wait<'_>, position: u64) {
+    pub(super) async fn recheck_due(
+        &self,
+        wait: &Wait<'_>,
+        position: u64,
+        arrival: Option<&Arrival>,
+    ) {
         let interval = self.recheck_interval();
         if self.session.capabilities().needs_polling {
             let places = u32::try_from(position + 1).unwrap_or(u32::MAX);
@@ -116,19 +126,32 @@ impl OwnedTicket {
             self.back_off(wait, position).await;
         }
         // Only a ticket's own request reveals its position.
-        if wait.on_queued.is_some() {
+        let Some(arrival) = arrival.filter(|_| wait.on_queued.is_none()) else {
             return;
-        }
+        };
         let (waiters, outage_limit) = (wait.waiters, self.session.config.unavailable_after);
         let delegate = async {
             // When the oldest waiter fails, the others must not take its place one at a time.
             while waiters.ensure_outage_within(wait.started, outage_limit).is_ok()
-                && let Some(delay) = waiters.recheck_delay(self.ticket.sequence, interval)
+                && let Some(delay) = waiters.recheck_delay(arrival, interval)
             {
                 sleep(delay).await;
             }
         };
-        let _ = timeout(MAX_DELEGATION, delegate).await;
+        tokio::select! {
+            biased;
+            () = waiters.missed_handoff() => {}
+            _ = timeout(MAX_DELEGATION, delegate) => {}
+        }
+    }
+
+    /// Called if a recheck, rather than an event, has ended the wait with a grant.
+    pub(super) fn on_missed_handoff(&self, wait: &Wait<'_>) {
+        if self.ticket.request.admits_other_holders()
+            && !self.session.capabilities().polls_for_handoffs
+        {
+            wait.waiters.on_missed_handoff();
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::futures::Notified;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::OwnedTicket;
+use crate::engine::lease::arrival::Arrival;
 use crate::engine::lease::waiters::{MIN_OUTAGE, Waiters};
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::waiting::Aside;
@@ -46,6 +47,8 @@ impl<'a> Wait<'a> {
 /// What the loop does next.
 enum Step {
     Request,
+    /// A request that no event has prompted.
+    Recheck,
     Wait {
         position: u64,
     },
@@ -66,6 +69,8 @@ struct Requests {
     sent_at: Instant,
     /// For how long they may fail.
     outage_limit: Duration,
+    /// Known after the first `Queued` reply. Boxed to keep the future small.
+    arrival: Option<Box<Arrival>>,
 }
 
 impl OwnedTicket {
@@ -85,15 +90,20 @@ impl OwnedTicket {
         loop {
             // The timers are boxed to keep the future of an uncontended acquire small.
             step = match step {
-                Step::Request => {
+                Step::Request | Step::Recheck => {
                     session.ensure_open()?;
                     woken.set(session.waiting.woken());
-                    self.request(wait, &mut requests).await?
+                    let next = self.request(wait, &mut requests).await?;
+                    if let (Step::Recheck, Step::Return { token: Some(_) }) = (&step, &next) {
+                        self.on_missed_handoff(wait);
+                    }
+                    next
                 }
                 Step::Wait { position } => {
                     let names = &session.waiting.awaited_names;
                     counted.get_or_insert_with(|| wait.waiters.count_queued(names));
-                    self.wait_in_queue(wait, position, woken.as_mut()).boxed().await
+                    let arrival = requests.arrival.as_deref();
+                    self.wait_in_queue(wait, position, arrival, woken.as_mut()).boxed().await
                 }
                 Step::Aside => {
                     self.wait_aside(wait.deadline).boxed().await;
@@ -125,6 +135,7 @@ impl OwnedTicket {
         &mut self,
         wait: &Wait<'_>,
         position: u64,
+        arrival: Option<&Arrival>,
         woken: Pin<&mut Notified<'_>>,
     ) -> Step {
         let must_step_aside = self.aside_before(wait.deadline).map(|aside| async {
@@ -136,7 +147,7 @@ impl OwnedTicket {
             () = self.ticket.woken() => Step::Request,
             () = sleep_until(wait.deadline) => return Step::Return { token: None },
             Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::Aside,
-            () = self.recheck_due(wait, position) => Step::Request,
+            () = self.recheck_due(wait, position, arrival) => Step::Recheck,
             () = woken => Step::Request,
         };
         self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })
@@ -178,6 +189,7 @@ impl OwnedTicket {
                 Ok(Step::Request)
             }
             Ok(reply @ Reply::Queued { position }) => {
+                requests.on_queued(self.ticket.sequence, position);
                 self.report_not_granted(reply);
                 self.watch_holders(position, wait.started);
                 wait.on_queued.inspect(|on_queued| on_queued(position));
@@ -233,6 +245,13 @@ impl Requests {
             may_queue: wait.deadline > now,
             sent_at: now,
             outage_limit: (wait.deadline - wait.started).max(MIN_OUTAGE).min(unavailable_after),
+            arrival: None,
         }
+    }
+
+    fn on_queued(&mut self, sequence: u64, position: u64) {
+        let arrival =
+            Arrival::after_reply(self.arrival.as_deref(), sequence, self.sent_at, position);
+        self.arrival = Some(Box::new(arrival));
     }
 }
