@@ -1,6 +1,7 @@
 //! Who must not wait for a cache's window, or fail because of it. The bounds are in virtual time.
 
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -158,6 +159,26 @@ async fn lookups_fail_together_in_an_outage() {
         }
         let results = timeout(16 * SECOND, lookups).await.expect("they fail one after another");
         assert!(results.iter().all(|it| matches!(it, Err(LockError::Unavailable(_)))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_between_two_short_outages_is_no_outage() {
+    for first_key in [0, ENTRIES] {
+        let (fleet, client) = full_cache_on_a_slow_server().await;
+        fleet.reconnect(10 * MILLI).await;
+        fleet.server.set_speed(Speed::with_unbatched(30 * MILLI));
+        // The cached keys need a confirmation, and the others a read lock.
+        let lookups =
+            try_join_all((0..ENTRIES).map(|key| tokio::spawn(client.get(first_key + key))));
+        for pause in [2 * SECOND, 12 * SECOND] {
+            sleep(pause).await;
+            fleet.reconnect(10 * MILLI).await;
+        }
+        let mut lookups = pin!(lookups);
+        assert!(poll!(&mut lookups).is_pending(), "the backlog is too short");
+        let errors = lookups.await.unwrap().into_iter().filter(Result::is_err).count();
+        assert_eq!(errors, 0, "from key {first_key}");
     }
 }
 

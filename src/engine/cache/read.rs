@@ -61,7 +61,8 @@ impl CachedRead {
             while ticket.validity() == Validity::Unconfirmed {
                 let lock = &*ticket.request.lock;
                 tracing::trace!(lock, "a cached value is revalidated after a disconnect");
-                session.with_retry_in_window(|| confirm(&session, &ticket, priority)).await?;
+                let attempt = || confirm(&session, &ticket, priority);
+                session.with_retry_in_window(&ticket.request.lock, attempt).await?;
             }
             Ok(())
         })

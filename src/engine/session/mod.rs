@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::Instant;
 
 use self::link::{Link, Location};
 use self::probes::ProbeListings;
@@ -135,12 +136,16 @@ impl Session {
     where
         F: Future<Output = Result<T>>,
     {
-        self.link.with_retry(call)
+        self.link.with_retry(self.config.unavailable_after, || true, call)
     }
 
-    /// Like [`with_retry`](Self::with_retry), but counts from the first error, because the wait for the
-    /// [`window`] is no outage.
-    pub async fn with_retry_in_window<T, F>(&self, call: impl Fn() -> F) -> Result<T>
+    /// Like [`with_retry`](Self::with_retry), but the wait for the [`window`] of `lock` is no outage. So
+    /// this counts from the first error, or from when the server last worked on the window's backlog.
+    pub async fn with_retry_in_window<T, F>(
+        &self,
+        lock: &Arc<str>,
+        call: impl Fn() -> F,
+    ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
@@ -148,7 +153,12 @@ impl Session {
             Err(BackendError::Transient(_)) => {}
             result => return result,
         }
-        Box::pin(self.with_retry(|_| call())).await
+        let failed_at = Instant::now();
+        let may_retry = move || {
+            let since = self.backlog_served_at(lock).map_or(failed_at, |at| at.max(failed_at));
+            since.elapsed() < self.config.unavailable_after
+        };
+        Box::pin(self.link.with_retry(Duration::MAX, may_retry, |_| call())).await
     }
 
     /// Creates and registers a ticket. Its request is not sent yet.

@@ -63,7 +63,7 @@ impl ReadLock<'_> {
                 };
                 // An outage is waited out here, because all lookups would otherwise queue at once after it.
                 let (generation, covered) =
-                    self.entry.session().with_retry_in_window(attempt).await?;
+                    self.entry.session().with_retry_in_window(&self.entry.name, attempt).await?;
                 if let Covered::Granted(hold) = covered {
                     // An owner's new hold would otherwise join this one, and be released.
                     drop(queued);

@@ -68,8 +68,11 @@ impl Link {
         self.handshake.on_ping(result, self.backend.capabilities())
     }
 
+    /// Retries transient errors for up to `limit`, and only while `may_retry` returns `true`.
     pub(super) async fn with_retry<'a, T, F>(
         &'a self,
+        limit: Duration,
+        may_retry: impl Fn() -> bool,
         call: impl Fn(&'a dyn Backend) -> F,
     ) -> Result<T>
     where
@@ -84,7 +87,7 @@ impl Link {
             }
             result
         };
-        let attempts = retry_transient(self.unavailable_after, |_| Some(RETRY_DELAY), attempt);
+        let attempts = retry_transient(limit, move |_| may_retry().then_some(RETRY_DELAY), attempt);
         with_timers(pin!(attempts)).await.inspect(|_| self.on_reply())
     }
 

@@ -82,6 +82,8 @@ struct State {
     turn: usize,
     is_release_due: bool,
     replied_at: Option<Instant>,
+    /// The latest success while other requests were waiting.
+    backlog_served_at: Option<Instant>,
     timeouts: CallerTimeouts,
     monitor: WindowMonitor,
 }
@@ -160,6 +162,11 @@ impl Session {
         shards.iter().for_each(|window| window.fill(self));
     }
 
+    /// Returns when a request on the shard of `lock` last succeeded while others waited for the window.
+    pub(super) fn backlog_served_at(&self, lock: &Arc<str>) -> Option<Instant> {
+        self.window(lock).state.lock_unpoisoned().backlog_served_at
+    }
+
     fn window(&self, lock: &Arc<str>) -> Arc<Window> {
         let mut shards = self.windows.shards.lock_unpoisoned();
         if let Some(window) = shards.iter().find(|it| self.backend.is_same_shard(&it.lock, lock)) {
@@ -173,6 +180,7 @@ impl Session {
                 turn: 0,
                 is_release_due: true,
                 replied_at: None,
+                backlog_served_at: None,
                 timeouts: CallerTimeouts::default(),
                 monitor: WindowMonitor::new(Instant::now()),
             }),
@@ -316,6 +324,9 @@ impl State {
         self.limit.set_caller_timeout(self.timeouts.exceeded_timeout());
         self.limit.on_reply(sent, demand, now);
         self.replied_at = Some(now);
+        if result.is_ok() && self.has_backlog() {
+            self.backlog_served_at = Some(now);
+        }
         Vec::new()
     }
 
