@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig};
 use crate::error::LockError;
-use crate::fleet::{Client, Fleet, NEAR, Speed, work};
+use crate::fleet::{Client, FAR, Fleet, NEAR, Speed, work};
 use crate::locks::{Cache, Cached};
 use crate::protocol::{Backend, BackendHandle, Kind};
 use crate::{MILLI, SECOND, shards};
@@ -180,6 +180,22 @@ async fn wait_between_two_short_outages_is_no_outage() {
         let errors = lookups.await.unwrap().into_iter().filter(Result::is_err).count();
         assert_eq!(errors, 0, "from key {first_key}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lapsed_entry_is_cached_again_by_callers_that_wait_for_one_round_trip() {
+    let fleet = Fleet::new(FAR);
+    let mut client = fleet.warm_clients(1, 1).await.remove(0);
+    fleet.reconnect(8 * SECOND).await;
+    // This restores the volume lease and the generation.
+    client.get(1).await.unwrap();
+    client.cache = client.cache.read_through_after(FAR * 3 / 2);
+    let earlier_loads = fleet.rows.loads();
+    for _ in 0..10 {
+        client.get(0).await.unwrap();
+        sleep(SECOND).await;
+    }
+    assert_eq!(fleet.rows.loads() - earlier_loads, 2);
 }
 
 #[tokio::test(start_paused = true)]

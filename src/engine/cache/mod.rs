@@ -22,6 +22,7 @@
 //! | Valid | The connection is lost | Unconfirmed, until the renewal that its next lookup sends |
 //! | Valid | The volume lease ends | Lapsed |
 //! | Lapsed | A lookup gets a new hold, and finds that the old one still exists | Valid, without a load |
+//! | Lapsed | That lookup finds the old hold gone, or leaves before it knows | Gone |
 //!
 //! A load that may read through is never cancelled for its hold: it goes on, and is not cached. Any
 //! load is also dropped with a caller that runs it in its own future, as `get` does.

@@ -21,6 +21,16 @@ pub enum Access<T> {
     Locked(Protection),
 }
 
+/// Removes the entry of a miss when dropped, if it is still lapsed.
+struct RemoveLapsed<'a, T>(&'a Miss<'a, T>);
+
+impl<T> Drop for RemoveLapsed<'_, T> {
+    fn drop(&mut self) {
+        let Self(miss) = self;
+        miss.core.remove_if(miss.options, miss.key, Validity::Lapsed);
+    }
+}
+
 impl<T> Miss<'_, T> {
     /// Waits for as long as a writer has the lock.
     pub async fn access(&self, leader: &FlightLeader<T>) -> Result<Access<T>, LockError> {
@@ -73,7 +83,11 @@ impl<T> Miss<'_, T> {
     }
 
     /// Gives a lapsed entry the new hold, if its old one shows that the key has not been written.
+    ///
+    /// That takes a second round trip. The entry is removed even if the caller leaves meanwhile, or
+    /// callers that have time for only one would never cache the key again.
     async fn reuse_or_load(&self, leader: &FlightLeader<T>, protection: Protection) -> Access<T> {
+        let _unless_reused = RemoveLapsed(self);
         let lapsed = self.core.store.find(self.key, |entry| {
             let generation = protection.generation.as_ref()?;
             let is_candidate = self.options.validity(entry) == Validity::Lapsed
@@ -94,7 +108,6 @@ impl<T> Miss<'_, T> {
             self.core.insert(leader, &loaded, Some(protection));
             return Access::Revalidated(value);
         }
-        self.core.remove_if(self.options, self.key, Validity::Lapsed);
         Access::Locked(protection)
     }
 }
