@@ -14,17 +14,15 @@ pub const ALL_PERMITS: i64 = 1_000_000_000;
 /// The server time at which a history starts, in microseconds since the Unix epoch.
 pub const START_TIME_US: i64 = 1_800_000_000_000_000;
 
-/// Returns the seed to replay, if `LOCKWRIGHT_SEED` is set.
-pub fn replay_seed() -> Option<u64> {
-    env_number("LOCKWRIGHT_SEED")
-}
-
 /// Returns the seeds to run. By default they are fixed, so that a result depends only on the code.
 ///
 /// `LOCKWRIGHT_SEED` selects a single seed. `LOCKWRIGHT_HISTORIES` selects that many, from a random
 /// start or from `LOCKWRIGHT_SEED`.
 pub fn seeds(default_count: u64) -> Range<u64> {
-    match (replay_seed(), env_number("LOCKWRIGHT_HISTORIES")) {
+    match (
+        env_number("LOCKWRIGHT_SEED"),
+        env_number("LOCKWRIGHT_HISTORIES"),
+    ) {
         (None, None) => 0..default_count,
         (Some(seed), None) => seed..seed + 1,
         (first, Some(count)) => {

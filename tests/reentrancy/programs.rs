@@ -25,8 +25,11 @@ const LIMIT: u32 = 31;
 
 #[test]
 fn client_agrees_with_the_model() {
-    let seed = std::env::var("LOCKWRIGHT_SEED").map(|seed| seed.parse().unwrap());
-    let granted: usize = seed.map_or(0..150, |seed| seed..seed + 1).map(run).sum();
+    let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().unwrap());
+    let first = number("LOCKWRIGHT_SEED");
+    let count = number("LOCKWRIGHT_HISTORIES").unwrap_or(if first.is_some() { 1 } else { 150 });
+    let first = first.unwrap_or(0);
+    let granted: usize = (first..first + count).map(run).sum();
     assert!(granted > 0);
 }
 

@@ -58,7 +58,8 @@ const URLS: &[&str] = &[
 /// Runs `property` once per seed. It returns whether the parser accepted its input, and enough
 /// inputs must be accepted to show that the cases reach past the first check.
 fn for_each_seed(property: fn(&mut Rng) -> bool) {
-    let accepted = (0..CASES).filter(|&seed| {
+    let first = std::env::var("LOCKWRIGHT_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
+    let accepted = (first..first + CASES).filter(|&seed| {
         catch_unwind(|| property(&mut Rng::with_seed(seed)))
             .unwrap_or_else(|_| panic!("failed with seed {seed}"))
     });

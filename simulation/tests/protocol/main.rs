@@ -13,7 +13,7 @@ mod scenario;
 use std::sync::{Mutex, OnceLock};
 use std::thread;
 
-use simulation::{LOCK_SCRIPT, replay_seed, seeds};
+use simulation::{LOCK_SCRIPT, seeds};
 
 use client::ClientBug;
 use history::History;
@@ -28,10 +28,10 @@ const QUEUE_KEY: &str = "{K}:queue";
 
 #[test]
 fn invariants_hold_under_faults() {
-    if let Some(seed) = replay_seed() {
-        return History::new(LOCK_SCRIPT, None, seed).traced().run().unwrap();
-    }
     let seeds = seeds(500);
+    if seeds.end - seeds.start == 1 {
+        return History::new(LOCK_SCRIPT, None, seeds.start).traced().run().unwrap();
+    }
     println!("seeds {seeds:?}");
     if let Some(violation) = find_violation(LOCK_SCRIPT, None, seeds) {
         panic!("{violation}");
