@@ -9,11 +9,10 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::sleep;
 
-use super::Fleet;
 use super::backend::BatchingBackend;
 use super::connection::Connection;
 use super::rows::Rows;
-use crate::SECOND;
+use super::{Fleet, LEASE, UNAVAILABLE_AFTER};
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::error::LockError;
 use crate::locks::{Cache, LoadError, Lock};
@@ -45,8 +44,8 @@ impl Client {
         let backend = BatchingBackend::start(&connection, &client_id, fleet.listings.clone());
         let config = SessionConfig {
             client_id,
-            lease: 30 * SECOND,
-            unavailable_after: 10 * SECOND,
+            lease: LEASE,
+            unavailable_after: UNAVAILABLE_AFTER,
             min_cache_window: fleet.min_cache_window,
         };
         let session = Session::start(BackendHandle { backend, events }, config);

@@ -29,6 +29,10 @@ use crate::protocol::Event;
 pub const NEAR: Duration = Duration::from_millis(1);
 pub const FAR: Duration = Duration::from_millis(100);
 
+/// The default settings.
+pub const LEASE: Duration = Duration::from_secs(30);
+pub const UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
+
 const CLIENT_PREFIX: &str = "client-";
 
 pub struct Fleet {

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::log::{Log, Record};
-use super::scenario::{Caller, Disturbance, PAGE_SIZE, ROUND, Scenario};
+use super::scenario::{Bound, Caller, Disturbance, PAGE_SIZE, ROUND, Scenario};
 use crate::fleet::{Client, Fleet, arrival_gap, work};
 use crate::locks::Guard;
 use crate::protocol::Kind;
@@ -21,6 +21,21 @@ const OBSERVATION: Duration = Duration::from_secs(4);
 /// The longest operation in the steady state.
 const STEADY_WAIT: Duration = Duration::from_millis(1500);
 
+pub struct Report {
+    pub violations: Vec<Violation>,
+    /// Whether the scenario has exceeded a usual bound.
+    pub is_slow: bool,
+    /// From the disturbance to the end of the last observation that was not steady.
+    pub recovery_time: Duration,
+    pub slowest_lookup: Duration,
+}
+
+struct Recovery {
+    time: Duration,
+    /// What was still wrong after the worst bound.
+    unrest: Option<String>,
+}
+
 #[derive(Clone)]
 struct Traffic {
     scenario: Scenario,
@@ -30,7 +45,7 @@ struct Traffic {
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-pub async fn run(seed: u64, scenario: Scenario) -> Vec<Violation> {
+pub async fn run(seed: u64, scenario: Scenario) -> Report {
     fastrand::seed(seed);
     let mut random = Rng::with_seed(seed);
     let fleet = Fleet::new(scenario.round_trip);
@@ -52,8 +67,10 @@ pub async fn run(seed: u64, scenario: Scenario) -> Vec<Violation> {
     }
 
     let bound = scenario.recovery_bound();
-    tokio::join!(biased; traffic.disturb(&fleet), sleep(bound));
-    let unrest = traffic.observe_unrest(&fleet).await;
+    let ((), recovery) =
+        tokio::join!(biased; traffic.disturb(&fleet), traffic.observe_recovery(&fleet, bound));
+    let slowest_lookup = slowest(&traffic.lookups.records());
+    let lookup_bound = scenario.lookup_bound();
     let lost = guards.iter().filter(|guard| !guard.is_held()).count();
     let stale = fleet.rows.stale_reads();
     let findings = [
@@ -67,17 +84,31 @@ pub async fn run(seed: u64, scenario: Scenario) -> Vec<Violation> {
         ),
         (
             Property::Recovery,
-            unrest.map(|it| format!("after {bound:?}, {it}")),
+            recovery.unrest.map(|it| format!("after {:?}, {it}", bound.worst)),
         ),
-        (Property::LookupIsPrompt, traffic.late_lookup()),
-        (Property::NoFalseAlarm, traffic.unexplained_error()),
+        (
+            Property::LookupIsPrompt,
+            lookup_bound
+                .filter(|it| slowest_lookup >= it.worst)
+                .map(|_| format!("a lookup waited {slowest_lookup:?}")),
+        ),
+        (
+            Property::NoFalseAlarm,
+            traffic.unexplained_error(slowest_lookup),
+        ),
     ];
 
     drop((arrivals, guards));
     fleet.close().await;
     let violation =
         |(property, detail): (_, Option<_>)| detail.map(|detail| Violation { property, detail });
-    findings.into_iter().filter_map(violation).collect()
+    Report {
+        violations: findings.into_iter().filter_map(violation).collect(),
+        is_slow: recovery.time > bound.usual
+            || lookup_bound.is_some_and(|it| slowest_lookup >= it.usual),
+        recovery_time: recovery.time,
+        slowest_lookup,
+    }
 }
 
 impl Traffic {
@@ -164,6 +195,23 @@ impl Traffic {
         }
     }
 
+    /// Watches the fleet until it is steady at the usual bound or later, or the worst one has passed.
+    async fn observe_recovery(&self, fleet: &Fleet, bound: Bound) -> Recovery {
+        let (began, mut time) = (Instant::now(), Duration::ZERO);
+        // One observation has to start exactly at the usual bound.
+        sleep((bound.usual.as_millis() % OBSERVATION.as_millis()) as u32 * MILLI).await;
+        loop {
+            let start = began.elapsed();
+            let unrest = self.observe_unrest(fleet).await;
+            if unrest.is_some() {
+                time = began.elapsed();
+            }
+            if start >= bound.worst || (start >= bound.usual && unrest.is_none()) {
+                return Recovery { time, unrest };
+            }
+        }
+    }
+
     /// Watches the fleet, and describes it unless it is in its steady state.
     ///
     /// At low demand, a cache may still be filling. The limits on the server's utilization and on
@@ -193,17 +241,10 @@ impl Traffic {
         })
     }
 
-    fn late_lookup(&self) -> Option<String> {
-        let (bound, slowest) = (
-            self.scenario.lookup_bound()?,
-            slowest(&self.lookups.records()),
-        );
-        (slowest >= bound).then(|| format!("a lookup waited {slowest:?}"))
-    }
-
-    fn unexplained_error(&self) -> Option<String> {
-        let mut errors = self.records().into_iter().filter_map(|it| it.outcome?.err());
-        let first = errors.next().filter(|_| !self.scenario.outlasts_short_leases())?;
+    fn unexplained_error(&self, slowest_lookup: Duration) -> Option<String> {
+        let errors = self.records().into_iter().filter_map(|it| it.outcome?.err());
+        let mut errors = errors.filter(|it| !self.scenario.explains(it, slowest_lookup));
+        let first = errors.next()?;
         Some(format!("{first:?}, and {} more errors", errors.count()))
     }
 

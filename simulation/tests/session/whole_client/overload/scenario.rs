@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::fleet::{FAR, NEAR, Speed};
+use crate::engine::MIN_WINDOW;
+use crate::engine::cache_timing::MIN_LOOKUP_TIMEOUT;
+use crate::error::{LockError, TimeoutCause};
+use crate::fleet::{FAR, LEASE, NEAR, Speed, UNAVAILABLE_AFTER};
 use crate::uneven::{Delay, SMALL_QUOTA};
 use crate::{MILLI, SECOND, pick};
 
@@ -11,6 +14,20 @@ use crate::{MILLI, SECOND, pick};
 pub const ROUND: Duration = Duration::from_millis(10);
 
 pub const PAGE_SIZE: usize = 10;
+
+/// The most that a lapsed entry costs: a new hold, the check of the old one, the release of both if
+/// the caller has left by then, and the hold of the next lookup.
+const REQUESTS_PER_LAPSED_ENTRY: u32 = 5;
+
+/// A stall of this length can end a volume or handoff lease.
+const LONG_STALL: Duration = Duration::from_secs(3);
+
+/// A time that nearly all scenarios meet, and one that all do.
+#[derive(Clone, Copy, Debug)]
+pub struct Bound {
+    pub usual: Duration,
+    pub worst: Duration,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
@@ -134,16 +151,31 @@ impl Scenario {
 
     /// Returns the server's time for what distant clients send before any reply can slow them down.
     /// They cannot hold that back, and still fill a cache from an idle server in one round trip.
+    ///
+    /// A batched request takes two thirds of an unbatched one. Each is followed by a release, because
+    /// it times out or its caller leaves.
     fn blind_burst(&self) -> Duration {
         match self.disturbance {
-            Disturbance::Burst if self.round_trip > NEAR => self.entries as u32 * ROUND * 2 / 3,
+            Disturbance::Burst if self.round_trip > NEAR => 2 * self.entries as u32 * ROUND * 2 / 3,
             _ => Duration::ZERO,
         }
     }
 
-    /// Returns the time from the disturbance to the steady state: three times what the server needs
-    /// for the necessary requests, and an allowance for timeouts, retries and measuring jitter.
-    pub fn recovery_bound(&self) -> Duration {
+    /// Returns the time for one request per entry, if the windows never grow.
+    ///
+    /// A client allows for uneven delay only once it has seen two spikes, and only as far as its
+    /// callers' timeouts permit. That is a matter of chance, so only the minimum window is certain.
+    fn throttled_pass(&self) -> Duration {
+        let slowest_reply = self.round_trip + self.delay.longest() + MIN_WINDOW * ROUND;
+        self.entries as u32 * slowest_reply / MIN_WINDOW
+    }
+
+    /// Returns the time from the disturbance to the steady state.
+    ///
+    /// It is usually three times what the server needs for the necessary requests, and an allowance
+    /// for timeouts, retries and measuring jitter. At worst, the fleet's own bursts then outlast the
+    /// volume leases, so that every entry lapses and is replaced through the minimum window.
+    pub fn recovery_bound(&self) -> Bound {
         let requests_per_entry = match self.disturbance {
             // The old hold is released as well.
             Disturbance::Clear | Disturbance::Failover(_) => 2,
@@ -151,17 +183,44 @@ impl Scenario {
             _ => 1,
         };
         let allowance = 3 * SECOND + 20 * self.delay.longest();
-        self.outage() + 3 * requests_per_entry * self.entries as u32 * ROUND + allowance
+        let usual =
+            self.outage() + 3 * requests_per_entry * self.entries as u32 * ROUND + allowance;
+        let worst = usual + REQUESTS_PER_LAPSED_ENTRY * self.throttled_pass();
+        Bound { usual, worst }
     }
 
     /// Returns the longest wait of any lookup. At high demand, even the necessary requests queue.
-    pub fn lookup_bound(&self) -> Option<Duration> {
+    ///
+    /// Under uneven delay, low demand can exceed the minimum window too. The backlog is served in
+    /// order, and has at most one request per entry.
+    pub fn lookup_bound(&self) -> Option<Bound> {
         let is_reconnect = matches!(self.disturbance, Disturbance::Reconnect(_));
-        (is_reconnect && self.demand < 1.0).then_some(2 * SECOND)
+        let usual = 2 * SECOND;
+        let worst = match self.delay {
+            Delay::Even => usual,
+            _ => usual + self.throttled_pass(),
+        };
+        (is_reconnect && self.demand < 1.0).then_some(Bound { usual, worst })
     }
 
-    /// Returns whether the outage itself can end a volume or handoff lease, and so cause errors.
-    pub fn outlasts_short_leases(&self) -> bool {
-        self.outage() >= 3 * SECOND
+    /// Returns whether `error` has a documented cause. To the other clients, a blind burst is a stall.
+    pub fn explains(&self, error: &LockError, slowest_lookup: Duration) -> bool {
+        self.outlasts_short_leases()
+            || match error {
+                LockError::Unavailable(_) => self.blind_burst() >= UNAVAILABLE_AFTER,
+                LockError::Lost | LockError::Interrupted { .. } => self.blind_burst() >= LONG_STALL,
+                LockError::TimedOut { cause, .. } => match cause {
+                    // The load's own lookup waits for the window, while a writer waits for the load.
+                    TimeoutCause::OwnLoad => {
+                        matches!(self.caller, Caller::Nested) && slowest_lookup >= LEASE
+                    }
+                    TimeoutCause::Wait => slowest_lookup >= MIN_LOOKUP_TIMEOUT,
+                },
+                _ => false,
+            }
+    }
+
+    fn outlasts_short_leases(&self) -> bool {
+        self.outage() >= LONG_STALL
     }
 }
