@@ -1,14 +1,13 @@
 //! What one client's waiters for one lock share: who rechecks, whether others do, and whether
 //! the backend responds.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
 use super::arrival::Arrival;
+use crate::engine::session::ticket::Ticket;
 use crate::engine::session::waiting::Gauge;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
@@ -23,10 +22,19 @@ const OUTAGE_STALE_AFTER: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub struct Waiters {
     queued: AtomicUsize,
-    last_recheck: Mutex<Option<Box<Recheck>>>,
-    missed_handoff: OnceLock<Box<Notify>>,
+    /// Those of the last interval. No sender is known to precede another, so there is usually one.
+    rechecks: Mutex<Vec<Recheck>>,
+    last_found_grant: Mutex<Option<Box<FoundGrant>>>,
     last_poll: Mutex<Option<Box<IdlePoll>>>,
     outage: Mutex<Option<Box<Outage>>>,
+}
+
+/// A grant that a recheck has found. Its event may have been about to arrive.
+struct FoundGrant {
+    ticket: Arc<Ticket>,
+    /// [`Ticket::wakeups`] before that recheck.
+    wakeups: u32,
+    found_at: Instant,
 }
 
 struct Recheck {
@@ -83,30 +91,34 @@ impl Waiters {
     /// A ticket rechecks for those behind it: while it is queued, so are they, and any request makes
     /// the backend remove expired holders.
     pub(super) fn recheck_delay(&self, arrival: &Arrival, interval: Duration) -> Option<Duration> {
-        let mut last_recheck = self.last_recheck.lock_unpoisoned();
-        let delay = last_recheck
-            .as_ref()
-            .filter(|last| last.sender.precedes(arrival))
-            .map(|last| interval.saturating_sub(last.sent_at.elapsed()))
-            .filter(|delay| !delay.is_zero());
-        if delay.is_none() {
-            *last_recheck = Some(Box::new(Recheck {
-                sender: *arrival,
-                sent_at: Instant::now(),
-            }));
+        let mut rechecks = self.rechecks.lock_unpoisoned();
+        let now = Instant::now();
+        rechecks.retain(|recheck| now < recheck.sent_at + interval);
+        if let Some(ahead) = rechecks.iter().find(|recheck| recheck.sender.precedes(arrival)) {
+            return Some(ahead.sent_at + interval - now);
         }
-        delay
+        rechecks.retain(|recheck| !arrival.precedes(&recheck.sender));
+        rechecks.push(Recheck {
+            sender: *arrival,
+            sent_at: now,
+        });
+        None
     }
 
-    /// Reports that a recheck has found a grant, so that it says nothing about the tickets behind it.
-    pub fn on_missed_handoff(&self) {
-        *self.last_recheck.lock_unpoisoned() = None;
-        self.missed_handoff.get().inspect(|missed| missed.notify_waiters());
+    /// Records that a recheck has found a grant. `wakeups` is the ticket's count from before it.
+    pub fn on_found_grant(&self, ticket: &Arc<Ticket>, wakeups: u32) {
+        *self.last_found_grant.lock_unpoisoned() = Some(Box::new(FoundGrant {
+            ticket: ticket.clone(),
+            wakeups,
+            found_at: Instant::now(),
+        }));
     }
 
-    /// Completes at the next call of [`on_missed_handoff`](Self::on_missed_handoff).
-    pub fn missed_handoff(&self) -> Notified<'_> {
-        self.missed_handoff.get_or_init(Box::default).notified()
+    /// Returns whether a recheck has found a grant since `time`, whose event has still not arrived.
+    pub fn has_missed_handoff_since(&self, time: Instant) -> bool {
+        let last = self.last_found_grant.lock_unpoisoned();
+        last.as_ref()
+            .is_some_and(|it| it.found_at > time && it.ticket.wakeups() == it.wakeups)
     }
 
     /// Returns whether a poll is due. If so, the caller has to send it, and the next is postponed.
@@ -180,6 +192,23 @@ mod tests {
     use super::*;
     use crate::protocol::timing::RECHECK_INTERVAL;
 
+    /// As after an outage, in which each task has retried at its own times.
+    #[tokio::test(start_paused = true)]
+    async fn few_waiters_recheck_even_if_they_have_queued_out_of_order() {
+        let (mut random, mut arrivals) = (fastrand::Rng::with_seed(0), Vec::new());
+        let mut sequences = Vec::from_iter(0..2000);
+        random.shuffle(&mut sequences);
+        for (position, sequence) in (0..).zip(sequences) {
+            let sent_at = Instant::now();
+            tokio::time::advance(Duration::from_millis(1)).await;
+            arrivals.push(Arrival::after_reply(None, sequence, sent_at, position));
+        }
+        random.shuffle(&mut arrivals);
+        let waiters = Waiters::default();
+        arrivals.retain(|arrival| waiters.recheck_delay(arrival, RECHECK_INTERVAL).is_none());
+        assert!((1..80).contains(&arrivals.len()), "{}", arrivals.len());
+    }
+
     #[test]
     fn recheck_delay_does_not_underflow_as_it_elapses() {
         let margin = Duration::from_nanos(500);
@@ -187,10 +216,10 @@ mod tests {
             let waiters = Waiters::default();
             let arrival = |sequence| Arrival::after_reply(None, sequence, Instant::now(), sequence);
             let (sender, follower) = (arrival(1), arrival(2));
-            *waiters.last_recheck.lock_unpoisoned() = Some(Box::new(Recheck {
+            waiters.rechecks.lock_unpoisoned().push(Recheck {
                 sender,
                 sent_at: Instant::now() - RECHECK_INTERVAL + margin,
-            }));
+            });
             while let Some(delay) = waiters.recheck_delay(&follower, RECHECK_INTERVAL) {
                 assert!(delay <= margin);
             }

@@ -48,7 +48,9 @@ impl<'a> Wait<'a> {
 enum Step {
     Request,
     /// A request that no event has prompted.
-    Recheck,
+    Recheck {
+        wakeups: u32,
+    },
     Wait {
         position: u64,
     },
@@ -90,12 +92,14 @@ impl OwnedTicket {
         loop {
             // The timers are boxed to keep the future of an uncontended acquire small.
             step = match step {
-                Step::Request | Step::Recheck => {
+                Step::Request | Step::Recheck { .. } => {
                     session.ensure_open()?;
                     woken.set(session.waiting.woken());
                     let next = self.request(wait, &mut requests).await?;
-                    if let (Step::Recheck, Step::Return { token: Some(_) }) = (&step, &next) {
-                        self.on_missed_handoff(wait);
+                    if let (Step::Recheck { wakeups }, Step::Return { token: Some(_) }) =
+                        (&step, &next)
+                    {
+                        self.on_found_grant(wait, *wakeups);
                     }
                     next
                 }
@@ -147,7 +151,7 @@ impl OwnedTicket {
             () = self.ticket.woken() => Step::Request,
             () = sleep_until(wait.deadline) => return Step::Return { token: None },
             Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::Aside,
-            () = self.recheck_due(wait, position, arrival) => Step::Recheck,
+            () = self.recheck_due(wait, position, arrival) => Step::Recheck { wakeups: self.ticket.wakeups() },
             () = woken => Step::Request,
         };
         self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })
