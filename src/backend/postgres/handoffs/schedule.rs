@@ -28,9 +28,25 @@ pub struct Schedule {
     /// By lock name. None is without a ticket.
     queues: HashMap<Arc<str>, Queue>,
     last_poll: Instant,
+    /// Of any request. It is the least time between two polls.
+    idle: IdleTime,
+    /// Of polls alone, which take longer than other requests if they have many tickets.
+    idle_after_poll: IdleTime,
+}
+
+/// [`IDLE_ROUND_TRIPS`] times the shorter of two round trips, so that one late reply does not suspend
+/// the polling.
+#[derive(Default)]
+struct IdleTime {
     last_round_trip: Option<Duration>,
-    /// The least time between two polls.
-    idle_time: Duration,
+    length: Duration,
+}
+
+impl IdleTime {
+    fn on_round_trip(&mut self, round_trip: Duration) {
+        let previous = self.last_round_trip.replace(round_trip).unwrap_or(round_trip);
+        self.length = RECHECK_INTERVAL.min(IDLE_ROUND_TRIPS * round_trip.min(previous));
+    }
 }
 
 /// This client's waiters for one lock.
@@ -51,8 +67,8 @@ impl Schedule {
         Self {
             queues: HashMap::new(),
             last_poll: Instant::now(),
-            last_round_trip: None,
-            idle_time: Duration::ZERO,
+            idle: IdleTime::default(),
+            idle_after_poll: IdleTime::default(),
         }
     }
 
@@ -61,13 +77,13 @@ impl Schedule {
     }
 
     pub fn on_queued(&mut self, request: &Request, position: u64, round_trip: Duration) {
-        self.on_round_trip(round_trip);
+        self.idle.on_round_trip(round_trip);
         let ticket = &request.ticket;
         let queue = self.queues.entry(request.lock.clone());
         let queue = queue.or_insert_with(|| Queue::new(ticket, position));
         queue.tickets.insert(ticket.clone());
         if queue.front == *ticket || position < queue.position || !queue.has_front() {
-            queue.on_front(ticket, position, self.idle_time);
+            queue.on_front(ticket, position, self.idle.length);
         }
     }
 
@@ -94,7 +110,7 @@ impl Schedule {
 
     pub fn next_poll(&self) -> Option<Instant> {
         let due = self.queues.values().filter_map(|queue| queue.next_poll).min()?;
-        Some(due.max(self.last_poll + self.idle_time))
+        Some(due.max(self.last_poll + self.idle.length.max(self.idle_after_poll.length)))
     }
 
     /// Returns the tickets of all queues whose polling has not stopped, each with its lock.
@@ -110,7 +126,8 @@ impl Schedule {
 
     pub fn end_poll(&mut self, round_trip: Duration) {
         self.last_poll = Instant::now();
-        self.on_round_trip(round_trip);
+        self.idle.on_round_trip(round_trip);
+        self.idle_after_poll.on_round_trip(round_trip);
     }
 
     pub fn on_failed_poll<'a>(&mut self, locks: impl Iterator<Item = &'a Arc<str>>) {
@@ -123,7 +140,7 @@ impl Schedule {
     /// Records that a poll found `ticket` to be the client's first in its queue.
     pub fn on_front(&mut self, lock: &str, ticket: &Arc<str>, position: u64) {
         if let Some(queue) = self.queues.get_mut(lock) {
-            queue.on_front(ticket, position, self.idle_time);
+            queue.on_front(ticket, position, self.idle.length);
         }
     }
 
@@ -162,14 +179,8 @@ impl Schedule {
         }
     }
 
-    /// Uses the shorter of two round trips, so that one late reply does not suspend the polling.
-    fn on_round_trip(&mut self, round_trip: Duration) {
-        let previous = self.last_round_trip.replace(round_trip).unwrap_or(round_trip);
-        self.idle_time = RECHECK_INTERVAL.min(IDLE_ROUND_TRIPS * round_trip.min(previous));
-    }
-
     fn is_slow(&self) -> bool {
-        self.idle_time == RECHECK_INTERVAL
+        self.idle.length == RECHECK_INTERVAL
     }
 }
 
@@ -273,6 +284,16 @@ mod tests {
         let times = polls(&mut schedule, round_trip).await;
         assert!((10..=40).contains(&times.len()), "{} polls", times.len());
         assert!(times.windows(2).all(|pair| pair[1] - pair[0] >= 5 * round_trip));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn costly_poll_gets_its_idle_time_beside_fast_requests() {
+        let (mut schedule, round_trip) = (Schedule::new(), Duration::from_millis(30));
+        schedule.on_queued(&request("a", 1, Kind::Fair), 0, FAST);
+        schedule.begin_poll();
+        schedule.end_poll(round_trip);
+        schedule.on_queued(&request("b", 1, Kind::Fair), 0, FAST);
+        assert_eq!(schedule.next_poll(), Some(Instant::now() + 4 * round_trip));
     }
 
     #[tokio::test(start_paused = true)]
