@@ -47,7 +47,7 @@ use self::waiting::{AcquireObserver, Waiting};
 use self::window::Windows;
 use crate::error::LockError;
 use crate::protocol::{
-    Backend, BackendError, Capabilities, Kind, PendingReply, Request, Result, TicketTags,
+    Backend, BackendError, Capabilities, Cause, Kind, PendingReply, Request, Result, TicketTags,
 };
 use crate::telemetry::{FailureLog, SkipLog, TakeoverLog};
 
@@ -136,7 +136,7 @@ impl Session {
     where
         F: Future<Output = Result<T>>,
     {
-        self.link.with_retry(self.config.unavailable_after, || true, call)
+        self.link.with_retry(self.config.unavailable_after, |_| true, call)
     }
 
     /// Like [`with_retry`](Self::with_retry), but the wait for the [`window`] of `lock` is no outage. So
@@ -154,8 +154,11 @@ impl Session {
             result => return result,
         }
         let failed_at = Instant::now();
-        let may_retry = move || {
-            let since = self.backlog_served_at(lock).map_or(failed_at, |at| at.max(failed_at));
+        let may_retry = move |error: &BackendError| {
+            // The rest of the shard carries on while one slot is stuck in a migration.
+            let is_own_outage = matches!(error.cause(), Cause::SlotMigrating(_));
+            let served_at = self.backlog_served_at(lock).filter(|_| !is_own_outage);
+            let since = served_at.map_or(failed_at, |at| at.max(failed_at));
             since.elapsed() < self.config.unavailable_after
         };
         Box::pin(self.link.with_retry(Duration::MAX, may_retry, |_| call())).await

@@ -72,7 +72,7 @@ impl Link {
     pub(super) async fn with_retry<'a, T, F>(
         &'a self,
         limit: Duration,
-        may_retry: impl Fn() -> bool,
+        may_retry: impl Fn(&BackendError) -> bool,
         call: impl Fn(&'a dyn Backend) -> F,
     ) -> Result<T>
     where
@@ -87,7 +87,11 @@ impl Link {
             }
             result
         };
-        let attempts = retry_transient(limit, move |_| may_retry().then_some(RETRY_DELAY), attempt);
+        let attempts = retry_transient(
+            limit,
+            move |error| may_retry(error).then_some(RETRY_DELAY),
+            attempt,
+        );
         with_timers(pin!(attempts)).await.inspect(|_| self.on_reply())
     }
 

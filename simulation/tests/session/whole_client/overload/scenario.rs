@@ -173,8 +173,9 @@ impl Scenario {
     /// Returns the time from the disturbance to the steady state.
     ///
     /// It is usually three times what the server needs for the necessary requests, and an allowance
-    /// for timeouts, retries and measuring jitter. At worst, the fleet's own bursts then outlast the
-    /// volume leases, so that every entry lapses and is replaced through the minimum window.
+    /// for timeouts, retries and measuring jitter. After a burst or under uneven delay, the fleet's
+    /// own requests can outlast the volume leases, so that every entry lapses and is replaced through
+    /// the minimum window.
     pub fn recovery_bound(&self) -> Bound {
         let requests_per_entry = match self.disturbance {
             // The old hold is released as well.
@@ -185,7 +186,12 @@ impl Scenario {
         let allowance = 3 * SECOND + 20 * self.delay.longest();
         let usual =
             self.outage() + 3 * requests_per_entry * self.entries as u32 * ROUND + allowance;
-        let worst = usual + REQUESTS_PER_LAPSED_ENTRY * self.throttled_pass();
+        let worst = match (self.disturbance, self.delay) {
+            (Disturbance::Burst, _) | (_, Delay::Pauses(_) | Delay::Quota(_)) => {
+                usual + REQUESTS_PER_LAPSED_ENTRY * self.throttled_pass()
+            }
+            _ => usual,
+        };
         Bound { usual, worst }
     }
 
@@ -214,7 +220,9 @@ impl Scenario {
                     TimeoutCause::OwnLoad => {
                         matches!(self.caller, Caller::Nested) && slowest_lookup >= LEASE
                     }
-                    TimeoutCause::Wait => slowest_lookup >= MIN_LOOKUP_TIMEOUT,
+                    TimeoutCause::Wait => {
+                        slowest_lookup.min(self.recovery_bound().worst) >= MIN_LOOKUP_TIMEOUT
+                    }
                 },
                 _ => false,
             }
