@@ -10,7 +10,7 @@ groups:
         for: 10m
         annotations:
           summary: "{{ $labels.job }} lock wait time (p90) has doubled in the last hour"
-          description: "Find the holders with `lockwright ls`. Give work that can hang a limit of its own, such as the database's `statement_timeout`."
+          description: "Find the holders with `lockwright ls`. Give work that can hang a limit of its own, such as the database's `statement_timeout`, and a longer timeout within the write."
 
       - alert: LockAttemptsFail
         expr: sum by (job) (increase(lockwright_wait_seconds_count{outcome="failed"}[5m])) > 0

@@ -167,7 +167,7 @@ async fn main() -> Result<()> {
         connection: Mutex::new(connect(&database_url).await?),
     };
     let tasks = TaskTracker::new();
-    // Add a timeout layer only after this one. Within the task, it would drop the guard.
+    // A timeout layer must wrap this one. Within the task, it would drop the guard.
     let router = Router::new()
         .route("/seats/{seat}/{customer}", put(book))
         .layer(from_fn_with_state(tasks.clone(), finish_writes))

@@ -17,8 +17,9 @@ mod support;
 /// Slots are multiples of this since the Unix epoch, so a period of a day begins at midnight UTC.
 const PERIOD: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Ends a step whose database has gone silent. Keep it above the `statement_timeout`.
-const STEP_LIMIT: Duration = Duration::from_secs(20);
+/// Ends a step whose database has gone silent. Keep it above the `statement_timeout`, and below
+/// `unavailable_after` (10 s by default), which is how long `close` waits for a write.
+const STEP_LIMIT: Duration = Duration::from_secs(8);
 
 #[tokio::main]
 async fn main() -> Result<()> {

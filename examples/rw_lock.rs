@@ -45,7 +45,8 @@ async fn writer_waits_for_readers(on_web: &RwLock, on_admin: &RwLock) -> Result<
     writer.await?
 }
 
-/// No other writer gets the lock in between, so the guard goes on to read what it has written.
+/// No other writer gets the lock in between. A cancelled task releases a bare guard even during its
+/// write, so a handler that does this needs the middleware of `borrowing_service`.
 async fn writer_downgrades(on_web: &RwLock, on_admin: &RwLock) -> Result<()> {
     let mut guard = on_admin.write().await?;
     guard.downgrade().await?;

@@ -12,8 +12,9 @@ use crate::protocol::Kind;
 ///
 /// A reader that requests the write lock fails with [`LockError::Deadlock`](crate::LockError::Deadlock)
 /// within [`call`](Lock::call), and waits forever under a bare guard. In the scope of an
-/// [`Owner`](crate::Owner), the upgrade succeeds if there are no other readers. Idle caches give way
-/// to an upgrade. [`Guard::downgrade`](crate::Guard::downgrade) turns a write lock into a read lock.
+/// [`Owner`](crate::Owner), the upgrade succeeds if there are no other readers, and otherwise fails
+/// with `Deadlock` too. Idle caches give way to an upgrade.
+/// [`Guard::downgrade`](crate::Guard::downgrade) turns a write lock into a read lock.
 ///
 /// # Examples
 ///

@@ -43,7 +43,7 @@ impl Finish {
         let Self { hold, receipt } = self;
         let ticket = hold.ticket.clone();
         let confirmation = hold.finish().inspect(|_| drop(receipt));
-        if !on_outage.gives_up_for(&lock.scope.guard().status().first) {
+        if !on_outage.gives_up_for(lock.scope.guard().status().first) {
             return Box::pin(async move { settle(&lock, confirmation.await).await });
         }
         let mut confirmation = confirmation.boxed();

@@ -17,7 +17,7 @@ use crate::hosts;
 const PERIOD: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Ends a step whose database has gone silent. Keep it above the `statement_timeout`.
-const STEP_LIMIT: Duration = Duration::from_secs(20);
+const STEP_LIMIT: Duration = Duration::from_secs(8);
 
 /// Starts with the current slot, which catches up on a run that every host has missed.
 async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
