@@ -55,7 +55,7 @@ trait Locks: Send + Sync {
 
 #[async_trait]
 trait LockGuard: Send + Sync {
-    /// The only addition to the interface. A guard can be lost unnoticed, so writes are fenced.
+    /// The only addition to these traits. A guard can be lost unnoticed, so writes are fenced.
     fn fencing_token(&self) -> i64;
     async fn release(self: Box<Self>) -> Result<()>;
 }
