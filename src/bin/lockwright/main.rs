@@ -73,8 +73,8 @@ enum Command {
     /// Fails if an operation is rejected, gives a wrong result or takes over 12s, if a listing is
     /// rejected or misses a held lock, if waking a waiter takes 750ms (which indicates lost
     /// notifications), or if a job's record is in the future. On a cluster, the operations may not
-    /// reach every shard. On PostgreSQL, lost notifications are only a warning, because a transaction
-    /// pooler delivers none.
+    /// reach every shard. On PostgreSQL, lost notifications are only a warning, because a busy
+    /// transaction pooler looks the same.
     ///
     /// Warns if the median round trip takes 20ms, waking a waiter 50ms or a listing over 12s, if
     /// `lease` or `unavailable_after` is 1000 or more without a unit, if LOCKWRIGHT_NAMESPACE (which

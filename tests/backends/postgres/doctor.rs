@@ -60,7 +60,7 @@ async fn doctor_reports_unsafe_settings_to_an_unprivileged_role() -> Result {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn doctor_warns_of_slow_handoffs_behind_a_pooler() -> Result {
+async fn doctor_recognizes_a_pooler_and_passes() -> Result {
     let server = Service::postgres();
     let pool = Service::pgbouncer(&server);
     let output = Command::new(env!("CARGO_BIN_EXE_lockwright"))
@@ -69,7 +69,7 @@ async fn doctor_warns_of_slow_handoffs_behind_a_pooler() -> Result {
         .await?;
     let report = String::from_utf8(output.stdout)?;
     assert_eq!(output.status.code(), Some(0), "{report}");
-    assert!(report.contains("WARN  latency"), "{report}");
+    assert!(report.contains("connected through a pooler"), "{report}");
     assert!(report.contains("one statement at a time"), "{report}");
     Ok(())
 }

@@ -89,8 +89,8 @@ fn rate(latency: &Latency, notifications: Notifications) -> Finding {
             ),
             Notifications::UnlessPooled => Finding::warn(
                 summary
-                    + " (waiters are not notified: that is normal behind a transaction pooler, \
-                       where the URL must not set pgbouncer=false)",
+                    + " (waiters are not notified: a transaction pooler is busy, \
+                       or the URL sets pgbouncer=false behind one)",
             ),
         }
     } else if latency.round_trip >= SLOW_ROUND_TRIP {
