@@ -93,7 +93,7 @@ fn many_tasks_that_drop_their_guards() {
 #[test]
 #[ignore = "needs Redis"]
 fn one_task_that_writes() {
-    assert_allocations(1, Ending::Write, [52.0, 41.0]);
+    assert_allocations(1, Ending::Write, [50.0, 41.0]);
 }
 
 #[test]
