@@ -107,6 +107,10 @@ pub trait Backend: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Deletes these tickets' receipts, but not those that have replaced them. Any that it fails to
+    /// delete expire.
+    async fn discard_receipts(&self, _requests: &[Request]) {}
+
     // ----- Connection -----
 
     /// Returns whether a new request is worth sending now.

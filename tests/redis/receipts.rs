@@ -1,5 +1,7 @@
 //! A write's release is also its confirmation, and a receipt stands in for a reply that is lost.
 
+use std::ops::Range;
+
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError, LossReason};
 use tokio::sync::oneshot;
@@ -10,6 +12,7 @@ use crate::cluster::SlotName;
 use crate::harness::command;
 use crate::support::cluster::Cluster;
 use crate::support::proxy::{Fault, Proxy};
+use crate::support::resp::Connection;
 use crate::support::sentinel::{Group, start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
@@ -18,6 +21,8 @@ use crate::{Result, SECOND};
 const FINISH: &str = "\r\nfinish\r\n";
 /// The longest lease that leaves a receipt. No renewal is due during these tests.
 const LEASE: &str = "lease=60s";
+/// A client removes its receipts when it has this many.
+const MAX_RECEIPTS: usize = 64;
 
 type Outcome = std::result::Result<(), LockError>;
 
@@ -113,6 +118,82 @@ async fn each_lock_and_client_has_one_receipt_that_expires() -> Result {
         assert_eq!(command(&server, &format!("HLEN {key}")).int(), 1);
         assert!((1..=60_000).contains(&command(&server, &format!("PTTL {key}")).int()));
     }
+    Ok(())
+}
+
+/// Writes once under each name, with each kind of lock in turn.
+async fn write_each(client: &Client, names: Range<usize>) -> Result {
+    let lock = |name: usize| exclusive_locks(client, &name.to_string())[name % 3].clone();
+    try_join_all(names.map(lock).map(write)).await?;
+    Ok(())
+}
+
+/// Fails if `server` keeps more than `limit` receipts until they expire.
+async fn assert_receipts_fall_to(server: &Server, limit: usize) {
+    eventually("the removal of receipts", || {
+        receipts(server).len() <= limit
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn receipts_do_not_accumulate_with_the_number_of_names() -> Result {
+    let (server, cluster) = (Server::start(), Cluster::start(1, 0).await);
+    for (url, server) in [(server.url(), &server), (cluster.url(), &cluster.nodes[0])] {
+        let clients = [connect(url.clone()).await?, connect(url).await?];
+        for client in &clients {
+            write_each(client, 0..500).await?;
+        }
+        assert_receipts_fall_to(server, clients.len() * MAX_RECEIPTS).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn removal_spares_the_receipt_of_a_later_write() -> Result {
+    let server = Server::start();
+    let client = connect(server.url()).await?;
+    write(client.lock("a")).await?;
+    let receipt = receipts(&server).remove(0);
+    let running = Running::start(client.lock("a")).await?;
+    finish_without_reply(&server, &client, "a", &receipt).await?;
+
+    write_each(&client, 1..MAX_RECEIPTS).await?;
+    assert_receipts_fall_to(&server, 1).await;
+    assert_eq!(receipts(&server), [receipt]);
+    assert_eq!(running.end().await, Ok(()));
+    Ok(())
+}
+
+/// Leaves what a `finish` of the lock's holder would, without its client knowing.
+async fn finish_without_reply(
+    server: &Server,
+    client: &Client,
+    name: &str,
+    receipt: &str,
+) -> Result<Connection> {
+    let ticket = client.inspect(name).await?.remove(0).holders.remove(0).ticket;
+    let number = ticket.split([':', '.']).nth(1).expect("a number");
+    let mut connection = server.connection();
+    connection.ok(&["HSET", receipt, "number", number]);
+    connection.ok(&["HDEL", &format!("lockwright:{{{name}}}"), &ticket]);
+    Ok(connection)
+}
+
+/// A sharding proxy also rejects a call as a whole.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn receipts_are_removed_one_by_one_if_their_batch_is_rejected() -> Result {
+    let server = Server::start();
+    let client = connect_with_keys(&server, "~lockwright:*").await?;
+    write(client.lock("a")).await?;
+    let denied = receipts(&server);
+    command(&server, "ACL SETUSER worker resetkeys ~lockwright:{[0-9]*");
+    write_each(&client, 1..MAX_RECEIPTS).await?;
+    assert_receipts_fall_to(&server, 1).await;
+    assert_eq!(receipts(&server), denied);
     Ok(())
 }
 
@@ -290,16 +371,9 @@ impl BeforeFailover {
             Running::start(client.lock(released)).await?,
             Running::start(client.lock(lost)).await?,
         ];
-        // This leaves what a `finish` would, if the primary died between its replication and its reply.
-        let ticket = client.inspect(released).await?.remove(0).holders.remove(0).ticket;
+        // The primary dies between the replication of this `finish` and its reply.
         let receipt = receipts(primary).remove(0);
-        let mut connection = primary.connection();
-        let number = ticket
-            .split_once(':')
-            .and_then(|(_, id)| id.split('.').next())
-            .expect("a number");
-        connection.ok(&["HSET", &receipt, "number", number]);
-        connection.ok(&["HDEL", &format!("lockwright:{{{released}}}"), &ticket]);
+        let mut connection = finish_without_reply(primary, client, released, &receipt).await?;
         connection.ok(&["DEL", &format!("lockwright:{{{lost}}}")]);
         assert_eq!(connection.ok(&["WAIT", "1", "20000"]).int(), 1);
         Ok(Self(writes))

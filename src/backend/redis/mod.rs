@@ -21,7 +21,7 @@
 //! | `endpoint` | The resolved address of one connection |
 //! | `config`, `exit` | URLs, and the settings for releases after the runtime has shut down. They import each other |
 //! | `polling` | The mode for servers that shard pub/sub |
-//! | `receipts` | Whether the ACL admits receipts |
+//! | `receipts` | Whether the ACL admits receipts, and their removal |
 //! | `error`, `keys`, `scripts` | Error classes, key names, Lua sources |
 //! | `lock_script` | Joins the parts of the lock script |
 //! | `advice`, `token_scale`, `voters` | Suggested URLs, token conversion, Redlock server identity |
@@ -374,6 +374,10 @@ impl Backend for RedisBackend {
         self.keys.write_receipt(request, &mut key);
         let receipt = self.router.read(&key, &["HGETALL", &key]).await?;
         Ok(codec::is_receipt_of(&receipt, request))
+    }
+
+    async fn discard_receipts(&self, requests: &[Request]) {
+        receipts::discard(&self.router, &self.keys, requests).await;
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {

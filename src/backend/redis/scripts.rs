@@ -10,6 +10,7 @@ use crate::protocol::Strings;
 pub static LOCK: Script = Script::new(LOCK_SCRIPT);
 pub static INSPECT: Script = Script::new(include_str!("../../../lua/inspect.v2.lua"));
 pub static FENCED: Script = Script::new(include_str!("../../../lua/fenced.v3.lua"));
+pub static DISCARD: Script = Script::new(include_str!("../../../lua/discard.v1.lua"));
 pub static REDISSON: Script = Script::new(concat!(
     include_str!("../../../lua/redisson/prelude.v4.lua"),
     include_str!("../../../lua/redisson/ids.v2.lua"),
@@ -34,7 +35,7 @@ pub static CLUSTER_LOCK: LazyLock<Script> = LazyLock::new(|| {
     Script::new(LOCK_SCRIPT.replacen(broadcast, sharded, 1).leak())
 });
 
-pub static ALL: [&Script; 5] = [&LOCK, &PROBE, &INSPECT, &FENCED, &REDISSON];
+pub static ALL: [&Script; 6] = [&LOCK, &PROBE, &INSPECT, &FENCED, &DISCARD, &REDISSON];
 
 /// Returns the source of a script that does nothing, and whose hash depends on those of `scripts`.
 /// It is loaded after them, so one call shows whether a server has them all. `SCRIPT EXISTS` would

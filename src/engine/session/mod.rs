@@ -9,6 +9,7 @@
 //! | [`waiting`], [`probes`] | What the waiters for all names share |
 //! | [`renewal`], [`standby`], [`deadlines`] | Extending holds, and ending them on time |
 //! | [`release`] | Releases that survive cancellation and outages |
+//! | [`receipts`] | Discards the receipts that writes no longer need |
 //! | [`window`] | Bounds the requests that caches have in flight |
 //! | [`tasks`] | The client's own tasks |
 //! | [`shutdown`] | `close`, and the exit of the program |
@@ -17,6 +18,7 @@ pub mod deadlines;
 pub mod events;
 pub mod link;
 mod probes;
+mod receipts;
 pub mod registry;
 pub mod release;
 pub mod renewal;
@@ -36,6 +38,7 @@ use tokio::time::Instant;
 
 use self::link::{Link, Location};
 use self::probes::ProbeListings;
+use self::receipts::SpentReceipts;
 use self::registry::Registry;
 use self::release::{ReleaseAttempts, Releases};
 use self::renewal::{EarlyRenewal, Renewals};
@@ -70,6 +73,7 @@ pub struct Session {
     pub(in crate::engine) renewals: Renewals,
     pub standby: Standby,
     releases: Releases,
+    spent_receipts: SpentReceipts,
     windows: Windows,
     probes: ProbeListings,
     pub tasks: Tasks,
@@ -102,6 +106,7 @@ impl Session {
             renewals,
             standby: Standby::new(),
             releases,
+            spent_receipts: SpentReceipts::default(),
             windows: Windows::default(),
             probes: ProbeListings::default(),
             tasks: Tasks::new(shutdown.lifecycle().clone()),

@@ -56,11 +56,16 @@ async fn error_names_the_missing_permission() {
 
 #[test]
 fn required_acl_lists_exactly_the_commands_that_scripts_call() {
-    let called: BTreeSet<_> = [&scripts::LOCK, &scripts::INSPECT, &scripts::FENCED]
-        .iter()
-        .flat_map(|script| script.source.split("redis.call('").skip(1))
-        .map(|call| call.split('\'').next().unwrap().to_lowercase())
-        .collect();
+    let called: BTreeSet<_> = [
+        &scripts::LOCK,
+        &scripts::INSPECT,
+        &scripts::FENCED,
+        &scripts::DISCARD,
+    ]
+    .iter()
+    .flat_map(|script| script.source.split("redis.call('").skip(1))
+    .map(|call| call.split('\'').next().unwrap().to_lowercase())
+    .collect();
     let (_, script_rules) = REQUIRED_ACL.split_once("+evalsha ").unwrap();
     let allowed = script_rules
         .split(' ')

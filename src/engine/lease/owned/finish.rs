@@ -47,6 +47,7 @@ impl OwnedTicket {
             let outcome = match reply {
                 Reply::Released => {
                     self.ticket.on_finished();
+                    self.session.on_receipt_spent(&self.ticket.request);
                     Ok(Confirmed::Released)
                 }
                 _ => Err(self.end_as_forgotten()),
