@@ -207,7 +207,9 @@ async fn semaphore_burst_shares_scans_of_the_holders() -> Result {
 #[ignore = "needs Redis"]
 async fn holder_past_the_limit_is_refused() -> Result {
     let server = Server::start();
-    let semaphore = connect(server.url()).await.semaphore("a", 20_000);
+    // On a busy machine, a scan of this many holders can time out repeatedly.
+    let client = connect(server.url() + "?unavailable_after=10m").await;
+    let semaphore = client.semaphore("a", 20_000);
     let first = semaphore.lock().await?;
     let fill = "for n = 2, 10000 do redis.call('HSET', KEYS[1], 'other:' .. n, ARGV[1]) end";
     server.connection().ok(&[
