@@ -43,6 +43,10 @@ impl CountedPool {
         Ok(Client::connect(self.pool.url_at(self.all.port())).await?)
     }
 
+    fn polls(&self) -> usize {
+        self.all.captured().saturating_sub(self.lock_calls.captured())
+    }
+
     /// Connects past the pooler and the proxies.
     async fn direct_client(&self) -> Result<Client> {
         Ok(Client::connect(self.server.url()).await?)
@@ -85,8 +89,7 @@ async fn long_wait_costs_only_the_rechecks_of_one_waiter() -> Result {
     let pool = CountedPool::start();
     let (holder, client) = (pool.direct_client().await?, pool.client().await?);
     let _guard = holder.fair_lock("a").await?;
-    let polls = || pool.all.captured().saturating_sub(pool.lock_calls.captured());
-    let at_start = polls();
+    let at_start = pool.polls();
     for count in 1..=WAITERS {
         tokio::spawn(client.fair_lock("a").lock());
         if count % 50 == 0 {
@@ -94,16 +97,39 @@ async fn long_wait_costs_only_the_rechecks_of_one_waiter() -> Result {
         }
     }
     sleep(POLLING_PERIOD).await;
-    let (early_polls, early_calls) = (polls() - at_start, pool.lock_calls.captured());
+    let (early_polls, early_calls) = (pool.polls() - at_start, pool.lock_calls.captured());
     assert!(early_polls <= 40, "{early_polls} polls");
 
     let started = Instant::now();
     sleep(POLLING_PERIOD).await;
     // The counts can differ by a statement that is between the proxies, and by a sweep.
-    let late_polls = polls().saturating_sub(at_start + early_polls);
+    let late_polls = pool.polls().saturating_sub(at_start + early_polls);
     assert!(late_polls <= 2, "{late_polls} polls");
     let rechecks = pool.lock_calls.captured() - early_calls;
     let limit = 2 * started.elapsed().as_secs() as usize;
     assert!((1..=limit).contains(&rechecks), "{rechecks} rechecks");
+    Ok(())
+}
+
+/// Each of a standby's waits is short, but together they are a long one.
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn short_waits_behind_an_old_hold_poll_once_each() -> Result {
+    const WAITS: usize = 4;
+    let pool = CountedPool::start();
+    let (leader, standby) = (pool.direct_client().await?, pool.client().await?);
+    let locks = |client: &Client| [client.lock("a"), client.semaphore("b", 1)];
+    let _guards = try_join_all(locks(&leader).map(|lock| lock.lock())).await?;
+    sleep(POLLING_PERIOD).await;
+
+    for lock in locks(&standby) {
+        let before = pool.polls();
+        for _ in 0..WAITS {
+            assert!(lock.try_lock_for(Duration::from_secs(1)).await?.is_none());
+        }
+        // The count can include a sweep, and a statement that is between the proxies.
+        let polls = pool.polls().saturating_sub(before);
+        assert!(polls <= WAITS + 2, "{polls} polls");
+    }
     Ok(())
 }

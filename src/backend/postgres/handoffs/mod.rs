@@ -6,20 +6,21 @@
 mod schedule;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use self::schedule::Schedule;
+use self::schedule::{Front, Schedule};
 use super::connection::Connection;
 use super::events::EventSink;
 use crate::protocol::{Event, Operation, Reply, Request};
 use crate::sync::MutexExt;
 
 /// For a space-separated list of tickets, returns each that is no longer queued, and
-/// `<ticket> <position>` for the first of the others in each queue.
+/// `<ticket> <position> <age in ms of the latest hold>` for the first of the others in each queue.
 ///
-/// `+ 0` keeps the planner from walking the primary key through the rows of all locks.
+/// Read holds have no age here, because a cache releases even an old one as soon as a writer waits.
 const POLL: &str = "
     WITH own AS (
         SELECT id, lock, place, place IS NOT NULL AND token IS NULL AS is_queued
@@ -27,10 +28,12 @@ const POLL: &str = "
     )
     (SELECT id FROM own WHERE NOT is_queued ORDER BY place)
     UNION ALL
-    SELECT id || ' ' || count(ahead.place)
+    SELECT concat_ws(' ', id,
+        count(*) FILTER (WHERE token IS NULL AND other.place < front.place),
+        greatest(0, 1000 * extract(epoch FROM clock_timestamp() - max(since)
+            FILTER (WHERE token IS NOT NULL AND (permits, total) <> (1, 1000000000))))::bigint)
     FROM (SELECT DISTINCT ON (lock) * FROM own WHERE is_queued ORDER BY lock, place) front
-    LEFT JOIN lockwright.ticket ahead
-        ON ahead.lock = front.lock AND ahead.token IS NULL AND ahead.place + 0 < front.place
+    JOIN lockwright.ticket other USING (lock)
     GROUP BY id";
 
 pub struct Handoffs {
@@ -102,12 +105,12 @@ impl Handoffs {
         };
         schedule.end_poll(sent_at.elapsed());
         for row in &rows {
-            let (ticket, position) = row.split_once(' ').unwrap_or((row, ""));
+            let (ticket, front) = row.split_once(' ').unwrap_or((row, ""));
             let Some((ticket, lock)) = locks.get_key_value(ticket) else {
                 continue;
             };
-            if let Ok(position) = position.parse() {
-                schedule.on_front(lock, ticket, position);
+            if let Some(front) = parse_front(front) {
+                schedule.on_front(lock, ticket, front);
             } else if schedule.on_dequeued(lock, ticket) {
                 let (lock, ticket) = (lock.clone(), ticket.clone());
                 self.events.send(Event::Recheck { lock, ticket });
@@ -117,4 +120,12 @@ impl Handoffs {
             schedule.poll_again_unless_front_is_known(lock);
         }
     }
+}
+
+fn parse_front(text: &str) -> Option<Front> {
+    let (position, age) = text.split_once(' ')?;
+    Some(Front {
+        position: position.parse().ok()?,
+        hold_age: Duration::from_millis(age.parse().ok()?),
+    })
 }

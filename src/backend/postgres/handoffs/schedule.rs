@@ -1,8 +1,9 @@
 //! When to poll, and for which waiters.
 //!
 //! The delay between polls is a quarter of the expected wait, or of the time for which the queue has
-//! stood still. Polling stops once that delay reaches [`RECHECK_INTERVAL`], so a long wait costs only
-//! its rechecks. It resumes when one of those finds that the queue has moved. MySQL has another rule,
+//! stood still, which is at least the age of the latest hold. Polling stops once that delay reaches
+//! [`RECHECK_INTERVAL`], so a long wait costs only its rechecks, and a short one behind a long job
+//! costs one poll. It resumes when a recheck finds that the queue has moved. MySQL has another rule,
 //! because its poll is also its heartbeat, and never stops.
 
 use std::collections::{HashMap, HashSet};
@@ -49,6 +50,23 @@ impl IdleTime {
     }
 }
 
+/// What a reply shows about the client's first waiter for a lock.
+#[derive(Clone, Copy)]
+pub struct Front {
+    pub position: u64,
+    /// The time since the lock's latest grant, or zero if that is unknown.
+    pub hold_age: Duration,
+}
+
+impl Front {
+    fn at(position: u64) -> Self {
+        Self {
+            position,
+            hold_age: Duration::ZERO,
+        }
+    }
+}
+
 /// This client's waiters for one lock.
 struct Queue {
     tickets: HashSet<Arc<str>>,
@@ -83,7 +101,7 @@ impl Schedule {
         let queue = queue.or_insert_with(|| Queue::new(ticket, position));
         queue.tickets.insert(ticket.clone());
         if queue.front == *ticket || position < queue.position || !queue.has_front() {
-            queue.on_front(ticket, position, self.idle.length);
+            queue.on_front(ticket, Front::at(position), self.idle.length);
         }
     }
 
@@ -138,9 +156,9 @@ impl Schedule {
     }
 
     /// Records that a poll found `ticket` to be the client's first in its queue.
-    pub fn on_front(&mut self, lock: &str, ticket: &Arc<str>, position: u64) {
+    pub fn on_front(&mut self, lock: &str, ticket: &Arc<str>, front: Front) {
         if let Some(queue) = self.queues.get_mut(lock) {
-            queue.on_front(ticket, position, self.idle.length);
+            queue.on_front(ticket, front, self.idle.length);
         }
     }
 
@@ -207,11 +225,15 @@ impl Queue {
         self.pace = (self.moved_at - self.seen_at).div_f64(places as f64);
     }
 
-    fn on_front(&mut self, ticket: &Arc<str>, position: u64, idle_time: Duration) {
+    fn on_front(&mut self, ticket: &Arc<str>, front: Front, idle_time: Duration) {
+        let Front { position, hold_age } = front;
         if position < self.position {
             self.on_moved(self.position - position);
         }
         let now = Instant::now();
+        // An `Instant` may not reach back further than the start of the machine.
+        let granted_at = now.checked_sub(hold_age.min(POLLS_PER_WAIT * RECHECK_INTERVAL));
+        self.moved_at = self.moved_at.min(granted_at.unwrap_or(now));
         self.front = ticket.clone();
         self.position = position;
         self.seen_at = now;
@@ -255,7 +277,7 @@ mod tests {
             advance(round_trip).await;
             schedule.end_poll(round_trip);
             for (ticket, lock) in &locks {
-                schedule.on_front(lock, ticket, 0);
+                schedule.on_front(lock, ticket, Front::at(0));
             }
         }
         times
