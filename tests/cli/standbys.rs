@@ -14,6 +14,7 @@ use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
 use crate::ls::{list, rows};
 use crate::slots::complete;
+use crate::support::proxy::{Fault, Proxy};
 use crate::support::time::within;
 
 const DAY: u64 = 24 * 60 * 60;
@@ -113,4 +114,28 @@ async fn job_is_running_until_it_overruns_or_its_holder_dies() -> Result {
     );
     in_ls.and(on_page)?;
     page.close().await
+}
+
+/// MySQL and a pooler read one record per round trip, so reading them all would take far too long.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn listing_reads_few_records_over_a_slow_link() -> Result {
+    let fixture = Fixture::new().await?;
+    let other = Client::connect(fixture.server.url()).await?;
+    let mut guards = Vec::new();
+    for name in (0..60).map(|number| number.to_string()) {
+        guards.push(fixture.client.lock(&name).await?);
+        spawn(other.lock(&name).lock());
+        wait_for_waiters(&other, &name, 1).await;
+    }
+    // Only a hold of this age can be a job's.
+    sleep(Duration::from_secs(1)).await;
+
+    let proxy = Proxy::to(fixture.server.port());
+    proxy.delay(Duration::from_millis(100));
+    proxy.inject(":slot}:fenced", Fault::Duplicate, usize::MAX);
+    let listed = rows(&fixture, &format!("ls --lease 30s --url {}", proxy.url())).await?;
+    assert_eq!(listed.len(), 2 * guards.len());
+    assert!((1..=30).contains(&proxy.captured()), "{}", proxy.captured());
+    Ok(())
 }

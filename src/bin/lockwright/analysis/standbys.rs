@@ -3,7 +3,7 @@
 //! Their tickets look like those of any other waiters. Only the job's record shows that a lock is a
 //! job's, so a job is not recognized until it has succeeded once.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use lockwright::cli_support::{Feature, SlotTime, slot_record, supports};
@@ -15,9 +15,12 @@ use super::{Report, Status, elapsed};
 const MIN_HOLD: Duration = Duration::from_secs(1);
 /// Limits the requests of a scan. The oldest holds come first.
 const MAX_RECORDS: usize = 100;
+/// No read starts after this long, because MySQL and a pooler take a round trip for each.
+const MAX_READ_TIME: Duration = Duration::from_secs(1);
+const CONCURRENT_READS: usize = 4;
 
-/// Sets [`Report::has_standbys`]. A lock whose record cannot be read counts as an ordinary one, so
-/// that the listing does not depend on it.
+/// Sets [`Report::has_standbys`]. A lock whose record is not read in time counts as an ordinary one,
+/// so that the listing does not depend on it.
 pub async fn find_standbys(client: &Client, reports: &mut [Report]) {
     if !supports(client, Feature::FencedValues) {
         return;
@@ -30,12 +33,18 @@ pub async fn find_standbys(client: &Client, reports: &mut [Report]) {
         .collect();
     runs.sort_by_key(|(started, _)| *started);
     runs.truncate(MAX_RECORDS);
-    join_all(runs.into_iter().map(|(started, report)| async move {
-        if let Ok(Some(completed)) = slot_record(client, &report.lock.name).read().await {
-            report.has_standbys = !has_overrun(completed, started, now);
+    let deadline = Instant::now() + MAX_READ_TIME;
+    for runs in runs.chunks_mut(CONCURRENT_READS) {
+        join_all(runs.iter_mut().map(|(started, report)| async move {
+            if let Ok(Some(completed)) = slot_record(client, &report.lock.name).read().await {
+                report.has_standbys = !has_overrun(completed, *started, now);
+            }
+        }))
+        .await;
+        if Instant::now() >= deadline {
+            break;
         }
-    }))
-    .await;
+    }
 }
 
 fn possible_runner(report: &Report) -> Option<&TicketInfo> {
