@@ -182,6 +182,18 @@ impl Model {
         self.level_of_owner(request).is_some()
     }
 
+    /// Returns whether the request can need a loan that outlasts its guard, because its owner also
+    /// holds the lock in another client.
+    pub fn may_leave_a_loan(&self, request: Request) -> bool {
+        let is_elsewhere = |level: &Level| {
+            level.client != request.client
+                && level.owner.is_some_and(|owner| Some(owner) == request.owner)
+                && self.guard_mode(&level.lineage).is_some()
+        };
+        (request.caller.is_some() || self.owner_holds_locally(request))
+            && self.levels.iter().any(is_elsewhere)
+    }
+
     fn level_of_owner(&self, request: Request) -> Option<&Level> {
         self.levels.iter().find(|level| {
             level.client == request.client

@@ -257,6 +257,12 @@ impl Program {
             && !self.models[attempt.names[0]].admits(request);
         let park_in = request.caller.filter(|_| is_waiting_sibling && self.parked.len() < 2);
         let polls = self.rng.usize(1..8);
+        // The model does not know whether a cancelled acquire got far enough to leave a loan.
+        let may_leave_a_loan =
+            |&name: &usize| self.models[name].may_leave_a_loan(self.request(&attempt, name));
+        if attempt.names.iter().any(may_leave_a_loan) {
+            return;
+        }
         self.trace.push(format!(
             "poll {polls} times, park in {park_in:?}: {attempt:?}"
         ));
