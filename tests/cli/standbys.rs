@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::Result;
 use crate::clients::wait_for_waiters;
 use crate::dashboard::Dashboard;
-use crate::harness::Fixture;
+use crate::harness::{Fixture, LEASE};
 use crate::ls::{list, rows};
 use crate::slots::complete;
 use crate::support::proxy::{Fault, Proxy};
@@ -87,6 +87,8 @@ async fn job_is_running_until_it_overruns_or_its_holder_dies() -> Result {
     assert_eq!(statuses(&fixture, "hung").await?, ["stalled"; 3]);
     assert_eq!(statuses(&fixture, "parking").await?, ["stalled"; 2]);
     assert_eq!(list(&fixture, "invoices").await?[0]["has_standbys"], true);
+    let refresh = fixture.start("ls invoices --watch --json").await?.line;
+    assert!(refresh.contains(r#""has_standbys":true"#), "{refresh}");
 
     let dashboard = Dashboard::start(&fixture.server.url()).await?;
     let page = dashboard.open("/#/invoices").await?;
@@ -128,14 +130,16 @@ async fn listing_reads_few_records_over_a_slow_link() -> Result {
         spawn(other.lock(&name).lock());
         wait_for_waiters(&other, &name, 1).await;
     }
-    // Only a hold of this age can be a job's.
-    sleep(Duration::from_secs(1)).await;
+    // The holds then look like overdue ones with a 30 s lease, so `ls` scans until they are renewed.
+    sleep(LEASE).await;
 
     let proxy = Proxy::to(fixture.server.port());
     proxy.delay(Duration::from_millis(100));
     proxy.inject(":slot}:fenced", Fault::Duplicate, usize::MAX);
     let listed = rows(&fixture, &format!("ls --lease 30s --url {}", proxy.url())).await?;
     assert_eq!(listed.len(), 2 * guards.len());
-    assert!((1..=30).contains(&proxy.captured()), "{}", proxy.captured());
+    // At most five round trips fit in a second, with four reads each. The rest allows for retries.
+    let reads = proxy.captured();
+    assert!((1..=30).contains(&reads), "{reads} reads");
     Ok(())
 }

@@ -48,7 +48,8 @@ impl Ls {
                 sleep(REFRESH_INTERVAL).await;
             }
         }
-        let analysis = self.scan_until_conclusive(&client, analyzer).await?;
+        let mut analysis = self.scan_until_conclusive(&client, analyzer).await?;
+        analysis::find_standbys(&client, &mut analysis.reports).await;
         if analysis.reports.is_empty() && format == Format::Text {
             let place = backend::describe_namespace(url)?;
             let message = format!("no active lock matches {:?} in {place}", self.pattern);
@@ -84,7 +85,6 @@ impl Ls {
         analysis
             .deadlocks
             .retain(|it| it.cycle.iter().any(|step| names.contains(&step.holds)));
-        analysis::find_standbys(client, &mut analysis.reports).await;
         Ok(analysis)
     }
 
@@ -124,7 +124,10 @@ impl Ls {
         analyzer: &mut Analyzer,
         format: Format,
     ) -> Result<()> {
-        let locks = self.scan(client, analyzer).await;
+        let mut locks = self.scan(client, analyzer).await;
+        if let Ok(analysis) = &mut locks {
+            analysis::find_standbys(client, &mut analysis.reports).await;
+        }
         match output::terminal_height() {
             Some(height) if format == Format::Text => {
                 let text = match locks {

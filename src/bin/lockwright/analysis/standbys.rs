@@ -21,6 +21,8 @@ const CONCURRENT_READS: usize = 4;
 
 /// Sets [`Report::has_standbys`]. A lock whose record is not read in time counts as an ordinary one,
 /// so that the listing does not depend on it.
+///
+/// This can take a second over a slow link, so call it only for a scan that is displayed.
 pub async fn find_standbys(client: &Client, reports: &mut [Report]) {
     if !supports(client, Feature::FencedValues) {
         return;
