@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lockwright::Client;
+use lockwright::{Client, Guard};
 use tokio::spawn;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -11,13 +11,14 @@ use tokio::time::sleep;
 use crate::Result;
 use crate::clients::wait_for_waiters;
 use crate::dashboard::Dashboard;
-use crate::harness::{Fixture, LEASE};
+use crate::harness::Fixture;
 use crate::ls::{list, rows};
 use crate::slots::complete;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::time::within;
 
 const DAY: u64 = 24 * 60 * 60;
+const LEASE: Duration = Duration::from_secs(30);
 
 /// Starts a job that never ends on three hosts, of which `<name>-1` runs it.
 async fn start_job(fixture: &Fixture, name: &str) -> Result {
@@ -118,25 +119,32 @@ async fn job_is_running_until_it_overruns_or_its_holder_dies() -> Result {
     page.close().await
 }
 
+/// Holds more locks than a slow link can read records for in a second, each with a waiter.
+async fn hold_contended_locks(fixture: &Fixture) -> Result<Vec<Guard>> {
+    let holder = Client::connect(fixture.server.url()).lease(LEASE).await?;
+    let waiter = Client::connect(fixture.server.url()).await?;
+    let mut guards = Vec::new();
+    for name in (0..60).map(|number| number.to_string()) {
+        guards.push(holder.lock(&name).await?);
+        spawn(waiter.lock(&name).lock());
+        wait_for_waiters(&waiter, &name, 1).await;
+    }
+    Ok(guards)
+}
+
 /// MySQL and a pooler read one record per round trip, so reading them all would take far too long.
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn listing_reads_few_records_over_a_slow_link() -> Result {
     let fixture = Fixture::new().await?;
-    let other = Client::connect(fixture.server.url()).await?;
-    let mut guards = Vec::new();
-    for name in (0..60).map(|number| number.to_string()) {
-        guards.push(fixture.client.lock(&name).await?);
-        spawn(other.lock(&name).lock());
-        wait_for_waiters(&other, &name, 1).await;
-    }
-    // The holds then look like overdue ones with a 30 s lease, so `ls` scans until they are renewed.
+    let guards = hold_contended_locks(&fixture).await?;
+    // The holds then look like overdue ones with a longer lease, so `ls` scans until they are renewed.
     sleep(LEASE).await;
 
     let proxy = Proxy::to(fixture.server.port());
     proxy.delay(Duration::from_millis(100));
     proxy.inject(":slot}:fenced", Fault::Duplicate, usize::MAX);
-    let listed = rows(&fixture, &format!("ls --lease 30s --url {}", proxy.url())).await?;
+    let listed = rows(&fixture, &format!("ls --lease 10m --url {}", proxy.url())).await?;
     assert_eq!(listed.len(), 2 * guards.len());
     // At most five round trips fit in a second, with four reads each. The rest allows for retries.
     let reads = proxy.captured();
