@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
@@ -52,6 +52,18 @@ impl Dashboard {
 
     pub async fn open(&self, path: &str) -> Result<Browser> {
         Browser::open(&format!("http://127.0.0.1:{}{path}", self.port)).await
+    }
+
+    /// Waits for a scan that is later than `previous`, and returns its time.
+    pub async fn scan_after(&self, previous: SystemTime) -> Result<SystemTime> {
+        loop {
+            let response = request(self.port, "GET /locks", JSON, "").await?;
+            let millis = serde_json::from_str::<Value>(&response.body)?["now"].as_u64();
+            let time = millis.map(|millis| UNIX_EPOCH + Duration::from_millis(millis));
+            if let Some(time) = time.filter(|time| *time > previous) {
+                return Ok(time);
+            }
+        }
     }
 }
 

@@ -151,3 +151,33 @@ async fn listing_reads_few_records_over_a_slow_link() -> Result {
     assert!((1..=30).contains(&reads), "{reads} reads");
     Ok(())
 }
+
+/// If scans are rare, a dead holder's lease can end before one of them shows it as unresponsive.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn reading_records_does_not_lengthen_the_pause_between_scans() -> Result {
+    // A second of reads, and a pause of four times that.
+    const LENGTHENED_INTERVAL: Duration = Duration::from_secs(5);
+    let fixture = Fixture::new().await?;
+    let _guards = hold_contended_locks(&fixture).await?;
+    // Only a hold of this age can be a job's.
+    sleep(Duration::from_secs(1)).await;
+    let proxy = Proxy::to(fixture.server.port());
+    let dashboard = Dashboard::start(&proxy.url()).await?;
+    proxy.delay(Duration::from_millis(50));
+    proxy.inject(":slot}:fenced", Fault::Duplicate, usize::MAX);
+
+    // A busy machine can lengthen any interval, so one short one is enough.
+    within(Duration::from_secs(120), async {
+        let mut previous = dashboard.scan_after(UNIX_EPOCH).await?;
+        loop {
+            let next = dashboard.scan_after(previous).await?;
+            if next < previous + LENGTHENED_INTERVAL {
+                assert_ne!(proxy.captured(), 0, "no record was read");
+                return Ok(());
+            }
+            previous = next;
+        }
+    })
+    .await
+}

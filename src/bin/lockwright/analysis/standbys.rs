@@ -19,8 +19,8 @@ const MAX_RECORDS: usize = 100;
 const MAX_READ_TIME: Duration = Duration::from_secs(1);
 const CONCURRENT_READS: usize = 4;
 
-/// Sets [`Report::has_standbys`]. A lock whose record is not read in time counts as an ordinary one,
-/// so that the listing does not depend on it.
+/// Sets [`Report::has_standbys`]. A lock whose record is skipped or cannot be read counts as an
+/// ordinary one, so that the listing does not fail.
 ///
 /// This can take a second over a slow link, so call it only for a scan that is displayed.
 pub async fn find_standbys(client: &Client, reports: &mut [Report]) {

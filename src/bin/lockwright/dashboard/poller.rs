@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use lockwright::{Client, LockError};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::analysis::{Analysis, Analyzer, find_standbys};
 
@@ -61,17 +61,20 @@ async fn poll(client: Client, demand: Arc<Notify>, latest: watch::Sender<Option<
         }
         let started = Instant::now();
         let locks = client.inspect("*").await;
+        let pause = match locks {
+            Ok(_) => PAUSE_FACTOR * started.elapsed(),
+            Err(_) => Duration::ZERO,
+        };
+        // The records of jobs are read during the pause. They cost the backend little, and rare scans
+        // would miss a dead holder.
+        let pause_end = Instant::now() + pause;
         let taken_at = SystemTime::now();
         let mut analysis = locks.map(|locks| analyzer.analyze(locks, taken_at));
         if let Ok(analysis) = &mut analysis {
             find_standbys(&client, &mut analysis.reports).await;
         }
-        let pause = match analysis {
-            Ok(_) => MIN_PAUSE.max(PAUSE_FACTOR * started.elapsed()),
-            Err(_) => MIN_PAUSE,
-        };
         let analysis = analysis.map(Arc::new);
         latest.send_replace(Some(Snapshot { analysis, taken_at }));
-        sleep(pause).await;
+        sleep_until(pause_end.max(Instant::now() + MIN_PAUSE)).await;
     }
 }
