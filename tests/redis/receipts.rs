@@ -12,7 +12,6 @@ use crate::cluster::SlotName;
 use crate::harness::command;
 use crate::support::cluster::Cluster;
 use crate::support::proxy::{Fault, Proxy};
-use crate::support::resp::Connection;
 use crate::support::sentinel::{Group, start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
@@ -23,6 +22,8 @@ const FINISH: &str = "\r\nfinish\r\n";
 const LEASE: &str = "lease=60s";
 /// A client removes its receipts when it has this many.
 const MAX_RECEIPTS: usize = 64;
+/// Further writes, which fill a batch even if some replies time out, but do not fill a second one.
+const SPARE_WRITES: usize = MAX_RECEIPTS / 2;
 
 type Outcome = std::result::Result<(), LockError>;
 
@@ -122,9 +123,13 @@ async fn each_lock_and_client_has_one_receipt_that_expires() -> Result {
 }
 
 /// Writes once under each name, with each kind of lock in turn.
+///
+/// Few writes run at once, because those in flight during a stall leave their receipts to expire.
 async fn write_each(client: &Client, names: Range<usize>) -> Result {
     let lock = |name: usize| exclusive_locks(client, &name.to_string())[name % 3].clone();
-    try_join_all(names.map(lock).map(write)).await?;
+    for names in Vec::from_iter(names).chunks(3) {
+        try_join_all(names.iter().map(|&name| write(lock(name)))).await?;
+    }
     Ok(())
 }
 
@@ -158,28 +163,28 @@ async fn removal_spares_the_receipt_of_a_later_write() -> Result {
     write(client.lock("a")).await?;
     let receipt = receipts(&server).remove(0);
     let running = Running::start(client.lock("a")).await?;
-    finish_without_reply(&server, &client, "a", &receipt).await?;
+    let ticket = write_receipt(&server, &client, "a", &receipt).await?;
 
-    write_each(&client, 1..MAX_RECEIPTS).await?;
-    assert_receipts_fall_to(&server, 1).await;
-    assert_eq!(receipts(&server), [receipt]);
+    write_each(&client, 1..MAX_RECEIPTS + SPARE_WRITES).await?;
+    assert_receipts_fall_to(&server, 1 + SPARE_WRITES).await;
+    assert!(receipts(&server).contains(&receipt));
+    // The hold goes last, because a renewal before the client's own `finish` would report a loss.
+    server.connection().ok(&["HDEL", "lockwright:{a}", &ticket]);
     assert_eq!(running.end().await, Ok(()));
     Ok(())
 }
 
-/// Leaves what a `finish` of the lock's holder would, without its client knowing.
-async fn finish_without_reply(
+/// Writes the receipt that a `finish` of the lock's holder would, and returns the holder's ticket.
+async fn write_receipt(
     server: &Server,
     client: &Client,
     name: &str,
     receipt: &str,
-) -> Result<Connection> {
+) -> Result<String> {
     let ticket = client.inspect(name).await?.remove(0).holders.remove(0).ticket;
     let number = ticket.split([':', '.']).nth(1).expect("a number");
-    let mut connection = server.connection();
-    connection.ok(&["HSET", receipt, "number", number]);
-    connection.ok(&["HDEL", &format!("lockwright:{{{name}}}"), &ticket]);
-    Ok(connection)
+    server.connection().ok(&["HSET", receipt, "number", number]);
+    Ok(ticket)
 }
 
 /// A sharding proxy also rejects a call as a whole.
@@ -189,11 +194,11 @@ async fn receipts_are_removed_one_by_one_if_their_batch_is_rejected() -> Result 
     let server = Server::start();
     let client = connect_with_keys(&server, "~lockwright:*").await?;
     write(client.lock("a")).await?;
-    let denied = receipts(&server);
+    let denied = receipts(&server).remove(0);
     command(&server, "ACL SETUSER worker resetkeys ~lockwright:{[0-9]*");
-    write_each(&client, 1..MAX_RECEIPTS).await?;
-    assert_receipts_fall_to(&server, 1).await;
-    assert_eq!(receipts(&server), denied);
+    write_each(&client, 1..MAX_RECEIPTS + SPARE_WRITES).await?;
+    assert_receipts_fall_to(&server, 1 + SPARE_WRITES).await;
+    assert!(receipts(&server).contains(&denied));
     Ok(())
 }
 
@@ -373,7 +378,9 @@ impl BeforeFailover {
         ];
         // The primary dies between the replication of this `finish` and its reply.
         let receipt = receipts(primary).remove(0);
-        let mut connection = finish_without_reply(primary, client, released, &receipt).await?;
+        let ticket = write_receipt(primary, client, released, &receipt).await?;
+        let mut connection = primary.connection();
+        connection.ok(&["HDEL", &format!("lockwright:{{{released}}}"), &ticket]);
         connection.ok(&["DEL", &format!("lockwright:{{{lost}}}")]);
         assert_eq!(connection.ok(&["WAIT", "1", "20000"]).int(), 1);
         Ok(Self(writes))
