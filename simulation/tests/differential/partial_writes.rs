@@ -55,7 +55,11 @@ pub fn refuse_each_allocation(seed: u64, script: &str) {
     for call in calls(seed, script) {
         let mut start = server.db.keys.clone();
         start.retain(|key, _| call.keys.contains(key));
-        let before = Tickets::of(&call, &server.db);
+        let mut before = Tickets::of(&call, &server.db);
+        // These end the caller's hold. If its ticket is also queued, it can receive a new one.
+        if matches!(&*call.argv[0], "release" | "free" | "finish" | "end") {
+            before.holding.remove(&call.argv[1]);
+        }
         let reply = call.run(&mut server, script);
         let after = Tickets::of(&call, &server.db);
         let is_move = matches!(&*call.argv[0], "keep" | "transfer") && reply != ["gone"];
