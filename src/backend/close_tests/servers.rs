@@ -58,7 +58,11 @@ async fn zookeeper_session_without_holds_is_closed() {
         let mut report = String::new();
         stream.write_all(b"dump").unwrap();
         stream.read_to_string(&mut report).unwrap();
-        report.lines().filter(|line| line.starts_with("\t0x")).count()
+        // The list can omit a session that is being extended, so this reads its heading:
+        // `Session Sets (<buckets>)/(<sessions>):`.
+        let heading = report.lines().find(|line| line.starts_with("Session Sets"));
+        let count = heading.and_then(|line| line.rsplit(['(', ')']).nth(1)?.parse::<usize>().ok());
+        count.unwrap_or_else(|| panic!("no count of sessions in {report:?}"))
     };
     let lease = std::time::Duration::from_secs(120);
     let client = crate::Client::connect(server.url()).lease(lease).await.unwrap();
