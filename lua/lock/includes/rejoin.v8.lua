@@ -9,7 +9,7 @@
   script do not wait for it.
 ]]
 
-local SCANNED_POSITIONS = 64
+local MAX_SCANNED_LENGTH = 64
 
 local function may_rejoin(request)
   return request.operation == 'rejoin' or request.operation == 'rejoin_wait'
@@ -17,12 +17,13 @@ end
 
 -- Inserts an entry that is not in the queue, and returns its position.
 local function restore_position(lock, request)
-  -- Finds the first entry with a higher number: one by one near the head, and then by a binary search
-  -- whose range grows from there. Only that can be misled by entries that are out of order, such as those
-  -- of earlier versions.
+  -- Finds the first entry with a higher number. A short queue is scanned. A long one gets a binary search
+  -- whose range grows from the head, where an evicted waiter belongs. Only that search can be misled by
+  -- entries that are out of order, such as those of earlier versions.
   local number, low, high, follower = tonumber(request.ticket:match(':(%d+)')), 0, 1e9, false
+  local is_long = not lock.is_drained and redis.call('LINDEX', lock.queue_key, format_int(MAX_SCANNED_LENGTH))
   while low < high and not lock.is_drained do
-    local middle = low < SCANNED_POSITIONS and low or math.min(2 * low, math.floor((low + high) / 2))
+    local middle = is_long and math.min(2 * low, math.floor((low + high) / 2)) or low
     local entry = redis.call('LINDEX', lock.queue_key, format_int(middle))
     if entry and tonumber(entry:match(':(%d+)') or 0) <= number then
       low = middle + 1

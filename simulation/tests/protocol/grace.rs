@@ -160,9 +160,10 @@ fn long_queue_is_restored_in_order_without_reading_all_of_it() {
     let sorted = Vec::from_iter((1000..1500).map(|number| format!("a:0{number}")));
     let (mut queue, mut tickets) = (Queue::new(&[], &[]), sorted.clone());
     fastrand::Rng::with_seed(0).shuffle(&mut tickets);
-    for ticket in &tickets {
+    for (length, ticket) in tickets.iter().enumerate() {
         queue.call(0, "rejoin", ticket);
-        assert!(queue.0.db.fields_read < 100, "{}", queue.0.db.fields_read);
+        let (read, limit) = (queue.0.db.fields_read, if length > 64 { 30 } else { 100 });
+        assert!(read < limit, "{read} fields for {length} waiters");
     }
     assert_eq!(queue.waiters(), sorted);
 }

@@ -2,7 +2,7 @@
 
 use super::{Entry, LockState};
 
-const SCANNED_POSITIONS: usize = 64;
+const MAX_SCANNED_LENGTH: usize = 64;
 
 impl LockState {
     /// Inserts the caller by its ticket's number, if it may rejoin and its entry is missing. Returns
@@ -28,8 +28,8 @@ impl LockState {
     fn position_by_number(&self, number: u64) -> usize {
         let (mut low, mut high) = (0, usize::MAX / 2);
         while low < high {
-            let middle = match low {
-                ..SCANNED_POSITIONS => low,
+            let middle = match self.queue.len() {
+                ..=MAX_SCANNED_LENGTH => low,
                 _ => (2 * low).min(low.midpoint(high)),
             };
             if self.queue.get(middle).is_some_and(|it| it.request.number() <= number) {
