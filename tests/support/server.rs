@@ -254,7 +254,8 @@ pub fn until_ready(mut child: Child, log: impl Read + Send + 'static) -> Option<
             "process up",
             "d: ready for connections",
             "ready to serve",
-            "reconfigEnabled",
+            // ZooKeeper closes connections until about this line, although its port is open.
+            "Using checkIntervalMs",
             "- broadcast",
         ]
         .iter()
