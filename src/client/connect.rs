@@ -76,7 +76,8 @@ impl Connect {
     /// A holder renews its lease after a third of it. A connection that gets no reply within the
     /// *response timeout* is replaced. That timeout is a sixth of the shortest lease in use, from 1
     /// s to 10 s, and so 5 s by default. With a client lease of 6 s or more, there is time to
-    /// detect a dead connection, skip an unreachable host and still renew.
+    /// detect a dead connection, skip an unreachable host and still renew. On Redis, a connection
+    /// can be replaced after only 1 s, if the server answers a new one first.
     ///
     /// Connecting to one host may take a sixth of the client's lease, from 2 s to 5 s, and always 5
     /// s on Redis. The client waits at most 500 ms between attempts.
