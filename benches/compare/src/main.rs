@@ -63,7 +63,7 @@ fn compare(comparison: Comparison, row_filter: &str, library_filter: &str) -> Re
         run(&rows, &libraries, &mut results)?;
     }
     println!("{}", results.tables());
-    if row_filter.is_empty() && library_filter.is_empty() {
+    if comparison == Comparison::Writes && row_filter.is_empty() && library_filter.is_empty() {
         results.publish()?;
     }
     Ok(())

@@ -78,27 +78,8 @@ impl Results {
         let published = self.comparison.libraries().filter(|library| !library.is_released());
         let published: Vec<_> = published.collect();
         replace_table(RATES_PAGE, &self.throughput(&published))?;
-        match self.comparison {
-            Comparison::Guards => replace_table(RATES_PAGE, &self.headlines()),
-            Comparison::Writes => {
-                replace_table(RATIOS_PAGE, &self.arrival_waits(&published))?;
-                replace_table(RATIOS_PAGE, &self.write_headlines())
-            }
-        }
-    }
-
-    fn headlines(&self) -> String {
-        let ([ours, ..], [set_nx, ..]) = (&BUILDS, &ALTERNATIVES);
-        let columns = ["vs `SET NX`", "vs the fastest other library"];
-        table(self.comparison, "Guards", &columns, |row| {
-            if !row.is_headline {
-                return Vec::new();
-            }
-            vec![
-                self.speedup(row, ours, set_nx).map(|it| it.to_string()),
-                self.speedup_over_best(row, ours).map(|it| format!("{}: {it}", it.over)),
-            ]
-        })
+        replace_table(RATIOS_PAGE, &self.arrival_waits(&published))?;
+        replace_table(RATIOS_PAGE, &self.write_headlines())
     }
 
     fn write_headlines(&self) -> String {

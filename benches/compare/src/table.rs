@@ -2,7 +2,7 @@
 
 use crate::workload::Workload;
 
-/// A set of runs that has its own published tables.
+/// A set of rows and libraries. Only the results of `Writes` are published.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Comparison {
     Guards,
@@ -16,7 +16,7 @@ pub struct Row {
     /// The total over all clients. Zero for a handoff, and for arrivals.
     pub tasks: usize,
     pub target: Target,
-    /// The manual gives this row's ratios.
+    /// Whether each run has several rounds of this row.
     pub is_headline: bool,
     /// For arrivals, their rate as a share of the lock's capacity.
     pub load: Option<f64>,
@@ -58,11 +58,14 @@ pub const ROWS: [Row; 19] = [
 ];
 
 /// The rows of `--writes`.
-pub const WRITE_ROWS: [Row; 11] = [
+pub const WRITE_ROWS: [Row; 14] = [
     Row::new("one lock, 4 x 32, 1 ms of work", Workload::Work, 4, 128),
     Row::new("the same, 1 ms RTT", Workload::Work, 4, 128).on(Target::DistantServer),
     Row::new("uncontended, 1 task", Workload::Fresh, 1, 1),
     Row::new("uncontended, 256 tasks", Workload::Fresh, 1, 256),
+    Row::new("uncontended, 1 task, 1 ms RTT", Workload::Fresh, 1, 1).on(Target::DistantServer),
+    Row::new("uncontended, 64 tasks, 1 ms RTT", Workload::Fresh, 1, 64).on(Target::DistantServer),
+    Row::new("Cluster, uncontended, 256 tasks", Workload::Fresh, 1, 256).on(Target::Cluster),
     Row::new("fair lock, 16 x 1", Workload::Fair, 16, 16),
     Row::new("re-entry", Workload::Reenter, 1, 1),
     Row::new("95% reads, 1,000 names, 4 x 16", Workload::Mixed, 4, 64).without_baseline(),
