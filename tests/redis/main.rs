@@ -29,6 +29,7 @@ mod connection_faults;
 mod contention;
 mod credentials;
 mod data_loss;
+mod deadlock_probes;
 mod degraded_topologies;
 mod fail_fast;
 mod failover;

@@ -19,6 +19,7 @@ use crate::engine::session::release::{release, release_in_window};
 use crate::engine::session::retry::{RETRY_DELAY, retry_transient};
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::window::Priority;
+use crate::protocol::signal::Resource;
 use crate::runtime::with_timers;
 use crate::telemetry;
 
@@ -52,7 +53,11 @@ async fn drain_and_release(session: Arc<Session>) {
     let _ = report_if_slow(drained, || telemetry::close_waits_for_work(limit)).await;
 
     lifecycle.advance_to(Stage::Releasing);
-    let tickets = abandon_tickets(&session);
+    let mut tickets = abandon_tickets(&session);
+    // A call's probe blocks no one, and can be on a shard that is down, so its release is not awaited.
+    for probe in tickets.extract_if(.., |it| Resource::parse(&it.request.lock).is_some()) {
+        release(&session, &probe);
+    }
     exit.remember_closing(&tickets);
     let report = || telemetry::close_waits_for_backend(tickets.len());
     if !matches!(
