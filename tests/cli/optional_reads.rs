@@ -8,9 +8,9 @@ use tokio::time::sleep;
 
 use crate::clients::wait_for_waiters;
 use crate::harness::Fixture;
-use crate::ls::{list, rows};
+use crate::ls::list;
 use crate::support::proxy::{Fault, Proxy};
-use crate::support::time::with_timeout;
+use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result};
 
 const RECORD: &str = ":slot}:fenced";
@@ -34,14 +34,20 @@ async fn add_waiter(fixture: &Fixture) {
     wait_for_waiters(&fixture.client, "a", 1).await;
 }
 
-/// Runs `ls a` while the requests that contain `pattern` get no reply, and would be retried for an hour.
-async fn list_without(fixture: &Fixture, pattern: &str) -> Result<Vec<String>> {
+/// Runs `ls a` while the requests that contain `pattern` get no reply.
+async fn list_without(
+    fixture: &Fixture,
+    pattern: &str,
+    unavailable_after: &str,
+) -> Result<Vec<String>> {
     let proxy = Proxy::to(fixture.server.port());
     proxy.inject(pattern, Fault::Stall, usize::MAX);
-    let url = format!("{}?unavailable_after=1h", proxy.url());
-    let rows = rows(fixture, &format!("ls a --url {url}")).await?;
+    let url = format!("{}?unavailable_after={unavailable_after}", proxy.url());
+    let listing = fixture.run(&format!("ls a --url {url}")).await?;
+    let has_warned = listing.stderr.contains("the search for deadlocks was skipped");
+    assert!(has_warned || pattern == RECORD, "{listing:?}");
     assert_ne!(proxy.captured(), 0, "no request contains {pattern:?}");
-    Ok(rows)
+    Ok(listing.assert_code(0).stdout.lines().skip(1).map(str::to_owned).collect())
 }
 
 #[tokio::test]
@@ -64,7 +70,7 @@ async fn ls_gives_up_on_a_record() -> Result {
     let fixture = Fixture::new().await?;
     let _guard = old_hold(&fixture).await?;
     add_waiter(&fixture).await;
-    assert_eq!(list_without(&fixture, RECORD).await?.len(), 2);
+    assert_eq!(list_without(&fixture, RECORD, "1h").await?.len(), 2);
     Ok(())
 }
 
@@ -73,8 +79,35 @@ async fn ls_gives_up_on_a_record() -> Result {
 async fn ls_gives_up_on_the_locks_that_do_not_match() -> Result {
     let fixture = Fixture::new().await?;
     let _guard = old_hold(&fixture).await?;
-    assert_eq!(list_without(&fixture, "lockwright:probe:").await?.len(), 1);
+    assert_eq!(
+        list_without(&fixture, "lockwright:probe:", "1h").await?.len(),
+        1
+    );
     add_waiter(&fixture).await;
-    assert_eq!(list_without(&fixture, "SCAN").await?.len(), 2);
+    assert_eq!(list_without(&fixture, "SCAN", "8s").await?.len(), 2);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn ls_finds_a_deadlock_however_long_the_scan_takes() -> Result {
+    let fixture = Fixture::new().await?;
+    let _runs = fixture.start_deadlock().await?;
+    for name in ["order:7", "stock:9"] {
+        wait_for_waiters(&fixture.client, name, 1).await;
+    }
+    // A scan then needs 60 round trips, or at least 12 s.
+    let fill = "for key = 1, 60000 do redis.call('SET', key, '') end return 0";
+    fixture.server.connection().ok(&["EVAL", fill, "0"]);
+    let proxy = Proxy::to(fixture.server.port());
+    proxy.delay(100 * MILLI);
+
+    let mut ls = fixture.command(&format!("ls order:7 --url {}", proxy.url()));
+    let output = within(Duration::from_secs(120), ls.output()).await?;
+    let listing = String::from_utf8(output.stdout)?;
+    assert!(
+        listing.contains(r#"holds "stock:9" and waits for "order:7""#),
+        "{listing}"
+    );
     Ok(())
 }

@@ -15,8 +15,6 @@ use crate::{backend, table};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
-/// Limits the scan for the locks that do not match. A million keys take several seconds.
-const OPTIONAL_SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// List locks with their holders and waiters
 ///
@@ -79,7 +77,8 @@ impl Ls {
         let names: HashSet<_> = scan.locks.iter().map(|lock| lock.name.clone()).collect();
         // A cycle can lead through locks that do not match, if the ACL allows reading them.
         if self.pattern != "*" && self.may_be_in_cycle(client, &scan.locks).await {
-            let all = optional(OPTIONAL_SCAN_TIMEOUT, cli_support::scan(client, "*")).await;
+            // A large keyspace takes long to scan, so this has no limit while the server replies.
+            let all = optional(cli_support::scan(client, "*").await);
             scan.locks.extend(all.locks.into_iter().filter(|it| !names.contains(&it.name)));
             scan.waits = all.waits;
         }
@@ -101,18 +100,12 @@ impl Ls {
             return false;
         }
         if self.pattern.contains('*') {
-            optional(
-                OPTIONAL_SCAN_TIMEOUT,
-                cli_support::any_has_nested_wait(client, locks),
-            )
-            .await
-        } else {
-            optional(
-                OPTIONAL_READ_TIMEOUT,
-                cli_support::has_nested_wait(client, &self.pattern),
-            )
-            .await
+            return optional(cli_support::any_has_nested_wait(client, locks).await);
         }
+        let read = cli_support::has_nested_wait(client, &self.pattern);
+        timeout(OPTIONAL_READ_TIMEOUT, read)
+            .await
+            .map_or_else(|_| skip_search(), optional)
     }
 
     /// Watches each suspect holder until it renews, leaves or proves unresponsive. That takes at
@@ -170,18 +163,17 @@ impl Ls {
     }
 }
 
-/// A listing does without a read that fails or takes longer than `limit`.
-async fn optional<T: Default>(
-    limit: Duration,
-    read: impl Future<Output = Result<T, LockError>>,
-) -> T {
-    let result = timeout(limit, read).await.unwrap_or_else(|_| {
-        output::report(&format!(
-            "warning: the search for deadlocks was skipped after {limit:?}"
-        ));
-        Ok(T::default())
-    });
-    result.unwrap_or_default()
+/// A listing succeeds even if a read of its search for deadlocks fails.
+fn optional<T: Default>(read: Result<T, LockError>) -> T {
+    match read {
+        Err(LockError::Unavailable(_)) => skip_search(),
+        read => read.unwrap_or_default(),
+    }
+}
+
+fn skip_search<T: Default>() -> T {
+    output::report("warning: the search for deadlocks was skipped, because a server did not reply");
+    T::default()
 }
 
 fn truncate_to_height(text: String, height: u16) -> String {
