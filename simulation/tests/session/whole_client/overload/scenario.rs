@@ -176,6 +176,9 @@ impl Scenario {
     /// for timeouts, retries and measuring jitter. After a burst or under uneven delay, the fleet's
     /// own requests can outlast the volume leases, so that every entry lapses and is replaced through
     /// the minimum window.
+    ///
+    /// A blind burst stalls the server before that work begins. The worst bound already counts its
+    /// requests.
     pub fn recovery_bound(&self) -> Bound {
         let requests_per_entry = match self.disturbance {
             // The old hold is released as well.
@@ -184,14 +187,15 @@ impl Scenario {
             _ => 1,
         };
         let allowance = 3 * SECOND + 20 * self.delay.longest();
-        let usual =
+        let refill =
             self.outage() + 3 * requests_per_entry * self.entries as u32 * ROUND + allowance;
         let worst = match (self.disturbance, self.delay) {
             (Disturbance::Burst, _) | (_, Delay::Pauses(_) | Delay::Quota(_)) => {
-                usual + REQUESTS_PER_LAPSED_ENTRY * self.throttled_pass()
+                refill + REQUESTS_PER_LAPSED_ENTRY * self.throttled_pass()
             }
-            _ => usual,
+            _ => refill,
         };
+        let usual = refill + self.blind_burst();
         Bound { usual, worst }
     }
 
