@@ -58,6 +58,8 @@ macro_rules! serve {
 }
 
 pub fn run(library: Library, permits: u32, urls: &[&str]) -> Result<()> {
+    // A real server does not compete for its core with thousands of clients.
+    rustix::process::nice(19)?;
     match library {
         Library::Current => serve!(lockwright, permits, urls),
         Library::Released => serve!(released, permits, urls),
