@@ -229,13 +229,18 @@ impl SlotMap {
     }
 
     /// The client never reconnects to a former primary, so its outage ends with the connection to
-    /// the node that has its slots now.
-    fn pass_on_outages(&self, former_nodes: &Nodes, former_ranges: &SlotRanges) {
+    /// the node that has its slots now. Its requests are retried there at once. Otherwise the head of
+    /// a fair queue could miss its grace period, although its client has already reconnected.
+    fn retire_nodes(&self, former_nodes: &Nodes, former_ranges: &SlotRanges) {
         for (address, node) in former_nodes.iter().filter(|it| !self.nodes.contains_key(it.0)) {
             let range = former_ranges.iter().find(|(_, primary)| *primary == address);
             let successor = self.primary_for_slot(range.map_or(0, |(slot, _)| *slot));
             if let Some(successor) = successor.and_then(|it| self.nodes.get(it)) {
                 node.pass_outage_to(successor);
+            }
+            // A seed has no slots, and may be healthy and still connecting.
+            if range.is_some() {
+                node.stop_reconnecting();
             }
         }
     }
@@ -296,7 +301,7 @@ impl Refresher {
                 let former_ranges = std::mem::take(&mut map.ranges);
                 map.ranges
                     .extend(assignments.into_iter().map(|it| (*it.slots.end(), it.primary)));
-                map.pass_on_outages(&current, &former_ranges);
+                map.retire_nodes(&current, &former_ranges);
                 if former_ranges.values().any(|former| !map.nodes.contains_key(former)) {
                     (self.listener)(ConnectionEvent::PrimaryChanged);
                 }

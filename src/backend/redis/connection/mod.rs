@@ -207,6 +207,13 @@ impl Connection {
         self.history.pass_outage_to(&successor.history, &successor.address);
     }
 
+    /// Gives up on a server that is disconnected. The requests that wait for it fail at once.
+    pub fn stop_reconnecting(&self) {
+        if !self.is_connected() {
+            self.supervisor.abort();
+        }
+    }
+
     /// Waits for the replicas if `reply` reports a write that must survive a failover.
     async fn confirm_replication(
         &self,

@@ -3,6 +3,7 @@
 mod access_control;
 mod addresses;
 mod connecting;
+mod failover;
 mod harness;
 mod operations;
 mod reconnecting;

@@ -1,0 +1,44 @@
+//! Requests that are in progress while a cluster replaces a primary.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+
+use crate::backend::BackendOptions;
+use crate::backend::redis::config::ServerConfig;
+use crate::backend::redis::router::Router;
+use crate::protocol::BackendError;
+use crate::support::cluster::Cluster;
+use crate::support::time::eventually;
+use crate::url::{Topology, Transport, Url};
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn request_does_not_wait_for_a_former_primary() {
+    const KEY_OF_NODE_0: &str = "b";
+    let mut cluster = Cluster::start(3, 1).await;
+    cluster.replicate(0, 3).await;
+    let mut url = Url::parse(&cluster.url()).unwrap();
+    let options = BackendOptions::for_test(&url, "a");
+    let config =
+        ServerConfig::from_url(&mut url, &options, Topology::Cluster, Transport::Tcp).unwrap();
+    let router = Router::open(config, "wake".to_owned(), Arc::new(drop));
+    let is_connected = || router.is_connected_else_refresh(KEY_OF_NODE_0);
+    eventually("the first primary", is_connected).await;
+    let former = router.connection_for(KEY_OF_NODE_0).unwrap();
+
+    cluster.nodes[0].kill();
+    eventually("the disconnect", || !former.is_connected()).await;
+    let outcome_without_waiting = || former.send(&["PING"]).now_or_never();
+    assert_eq!(outcome_without_waiting(), None, "it may still return");
+
+    cluster.ok(3, "CLUSTER FAILOVER TAKEOVER");
+    eventually("the new primary", is_connected).await;
+    eventually("an immediate error", || {
+        matches!(
+            outcome_without_waiting(),
+            Some(Err(BackendError::Transient(_)))
+        )
+    })
+    .await;
+}
