@@ -77,11 +77,7 @@ impl Backlog {
     async fn drain(self) -> Result<Vec<usize>> {
         drop(self.gate);
         eventually("the first job", || !self.started.lock().unwrap().is_empty()).await;
-        count_reaches("the other jobs to return", JOBS - 1, async || {
-            let locks = self.admin.inspect("a").await.unwrap_or_default();
-            locks.iter().map(|lock| lock.waiters.len()).sum()
-        })
-        .await;
+        wait_for_return(&self.admin, JOBS - 1).await;
         self.may_finish.send_replace(true);
         for outcome in with_timeout("all jobs", try_join_all(self.jobs)).await? {
             outcome?;
@@ -94,6 +90,15 @@ impl Backlog {
         assert!(order.len() == JOBS - 1 && order.is_sorted(), "{order:?}");
         Ok(())
     }
+}
+
+/// Unlike `wait_for_waiters`, this outlasts an outage.
+async fn wait_for_return(admin: &Client, jobs: usize) {
+    count_reaches("the jobs to return", jobs, async || {
+        let locks = admin.inspect("a").await.unwrap_or_default();
+        locks.iter().map(|lock| lock.waiters.len()).sum()
+    })
+    .await;
 }
 
 async fn wait_for_liveness_lease(server: &Server) {
@@ -192,12 +197,18 @@ async fn order_survives_a_cluster_failover_that_loses_writes() -> Result {
     cluster.replicate(0, 3).await;
     let mut backlog = Backlog::new(cluster.url()).await?;
     backlog.submit(0..JOBS / 2).await;
+    let is_replicated = || !cluster.ok(3, "KEYS *:queue").items().is_empty();
+    eventually("the gate's hold to reach the replica", is_replicated).await;
     cluster.ok(3, "CONFIG SET masterauth wrong");
     cluster.ok(0, "CLIENT KILL TYPE replica");
     backlog.submit(JOBS / 2..JOBS).await;
     cluster.nodes[0].kill();
     cluster.ok(3, "CLUSTER FAILOVER TAKEOVER");
-    backlog.assert_drains_in_order().await
+    // Finding the new primary takes half a grace period or more. If that ended while a runner was
+    // returning, its restored waiters would be evicted, and a waiter returns only once.
+    wait_for_return(&backlog.admin, JOBS).await;
+    assert_eq!(backlog.drain().await?, Vec::from_iter(1..JOBS));
+    Ok(())
 }
 
 /// No waiter can recheck while only one of the lock's keys has moved.
