@@ -229,8 +229,8 @@ impl SlotMap {
     }
 
     /// The client never reconnects to a former primary, so its outage ends with the connection to
-    /// the node that has its slots now. Its requests are retried there at once. Otherwise the head of
-    /// a fair queue could miss its grace period, although its client has already reconnected.
+    /// the node that has its slots now. Requests that wait for a reconnect are retried there. Otherwise
+    /// the head of a fair queue could miss its grace period, although its client has returned.
     fn retire_nodes(&self, former_nodes: &Nodes, former_ranges: &SlotRanges) {
         for (address, node) in former_nodes.iter().filter(|it| !self.nodes.contains_key(it.0)) {
             let range = former_ranges.iter().find(|(_, primary)| *primary == address);
@@ -238,10 +238,7 @@ impl SlotMap {
             if let Some(successor) = successor.and_then(|it| self.nodes.get(it)) {
                 node.pass_outage_to(successor);
             }
-            // A seed has no slots, and may be healthy and still connecting.
-            if range.is_some() {
-                node.stop_reconnecting();
-            }
+            node.stop_reconnecting();
         }
     }
 

@@ -208,8 +208,9 @@ impl Connection {
     }
 
     /// Gives up on a server that is disconnected. The requests that wait for it fail at once.
+    /// A first attempt continues, because a stale slot map can omit a healthy new primary.
     pub fn stop_reconnecting(&self) {
-        if !self.is_connected() {
+        if !self.is_connected() && !self.is_starting() {
             self.supervisor.abort();
         }
     }

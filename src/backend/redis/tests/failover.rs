@@ -1,16 +1,25 @@
-//! Requests that are in progress while a cluster replaces a primary.
+//! The connection to a node that has left a cluster's slot map.
 
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 
+use super::harness::retry;
 use crate::backend::BackendOptions;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::router::Router;
 use crate::protocol::BackendError;
 use crate::support::cluster::Cluster;
+use crate::support::server::Server;
 use crate::support::time::eventually;
 use crate::url::{Topology, Transport, Url};
+
+fn open(url: &str, topology: Topology) -> Router {
+    let mut url = Url::parse(url).unwrap();
+    let options = BackendOptions::for_test(&url, "a");
+    let config = ServerConfig::from_url(&mut url, &options, topology, Transport::Tcp).unwrap();
+    Router::open(config, "wake".to_owned(), Arc::new(drop))
+}
 
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -18,11 +27,7 @@ async fn request_does_not_wait_for_a_former_primary() {
     const KEY_OF_NODE_0: &str = "b";
     let mut cluster = Cluster::start(3, 1).await;
     cluster.replicate(0, 3).await;
-    let mut url = Url::parse(&cluster.url()).unwrap();
-    let options = BackendOptions::for_test(&url, "a");
-    let config =
-        ServerConfig::from_url(&mut url, &options, Topology::Cluster, Transport::Tcp).unwrap();
-    let router = Router::open(config, "wake".to_owned(), Arc::new(drop));
+    let router = open(&cluster.url(), Topology::Cluster);
     let is_connected = || router.is_connected_else_refresh(KEY_OF_NODE_0);
     eventually("the first primary", is_connected).await;
     let former = router.connection_for(KEY_OF_NODE_0).unwrap();
@@ -41,4 +46,14 @@ async fn request_does_not_wait_for_a_former_primary() {
         )
     })
     .await;
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn node_that_is_still_connecting_serves_its_requests() {
+    let server = Server::start();
+    let node = open(&server.url(), Topology::Standalone).connection_for("a").unwrap();
+    assert!(node.is_starting());
+    node.stop_reconnecting();
+    assert_eq!(retry(|| node.send(&["ECHO", "a"])).await.unwrap(), ["a"]);
 }
