@@ -178,6 +178,9 @@ async fn waiter_that_reaches_the_head_unawares_keeps_its_place() {
     assert_eq!(requests(&node, "far"), 1, "the waiter does not back off");
 
     drop(guard);
+    // The order alone shows nothing, because a fair waiter that is evicted returns to its position.
+    sleep(HANDOFF_LEASE).await;
+    assert!(requests(&node, "far") > 1, "no sign of life in time");
     assert!(far.await.unwrap().unwrap() < behind.await.unwrap().unwrap());
 }
 
