@@ -38,6 +38,15 @@ local function is_sign_of_life(caller, client, head)
   return caller and client_of(caller) == client and (not must_be_head or head.ticket == caller)
 end
 
+-- A head that leaves the queue can send no sign of life. Requests from its client's other waiters did
+-- not count while it was the head, so its period must not evict them.
+local function end_grace_of_head(lock, head, leaving_ticket)
+  local grace = head.ticket == leaving_ticket and grace_of(lock, leaving_ticket)
+  if grace then
+    delete_field(lock, grace.ticket)
+  end
+end
+
 -- Stores a grace period of the length that suits `waiter`, and returns it.
 local function start_grace(lock, field, waiter)
   if lock.state.token == '0' then

@@ -72,6 +72,7 @@ local function release(lock, request)
     return reply
   end
   if may_be_queued(request, was_in_hash, head) then
+    end_grace_of_head(lock, head, request.ticket)
     dequeue(lock, request.entry)
     head = queue_head(lock)
   end
@@ -101,6 +102,7 @@ local function revoke(lock, request)
   local head = queue_head(lock)
   local was_fair_head = head and head.ticket == request.ticket and is_fair(head.ticket)
   if may_be_queued(request, was_in_hash, head) then
+    end_grace_of_head(lock, head, request.ticket)
     dequeue_ticket(lock, request.ticket)
     head = queue_head(lock)
   end

@@ -111,13 +111,42 @@ fn head_outlasts_its_liveness_lease_by_a_grace_period() {
 /// Otherwise a client that keeps locking would keep its own unpolled waiter at the head.
 #[test]
 fn only_the_head_ends_its_grace_period() {
-    for operation in ["try", "acquire"] {
+    for operation in ["try", "acquire", "release", "end"] {
         let mut queue = Queue::new(&["a:01", "b:02"], &["a", "b"]);
         queue.call(1000, "rejoin", "b:02");
         for at_ms in [6000, 7000, 8000] {
             queue.call(at_ms, operation, "a:3");
         }
         assert_eq!(queue.waiters()[0], "b:02", "{operation}");
+    }
+}
+
+/// The head was cancelled during an outage, or an old snapshot has restored a finished job.
+#[test]
+fn head_that_leaves_ends_its_grace_period() {
+    for operation in ["release", "free", "finish", "end"] {
+        let mut queue = Queue::new(&["a:01", "a:02", "b:03"], &["a", "b"]);
+        queue.call(1000, "rejoin", "a:01");
+        queue.call(9000, "rejoin", "b:03");
+        queue.assert_sent("stalled b:03 2000 ");
+        queue.call(10_000, "rejoin", "a:02");
+        queue.call(10_000, operation, "a:01");
+        queue.call(11_000, "rejoin", "b:03");
+        assert_eq!(queue.waiters(), ["a:02", "b:03"], "{operation}");
+    }
+}
+
+#[test]
+fn head_that_leaves_a_stalled_queue_passes_its_turn_on() {
+    for is_full in [false, true] {
+        for (connected, expected) in [("a", "granted a:02 "), ("b", "stalled b:03 2000 ")] {
+            let mut queue = Queue::new(&["a:01", "a:02", "b:03"], &[]);
+            queue.call(100, "release", "holder:1");
+            queue.connect(connected);
+            queue.0.db.is_full = is_full;
+            queue.call(1000, "free", "a:01");
+            queue.assert_sent(expected);
+        }
     }
 }
 

@@ -21,6 +21,13 @@ impl LockState {
         caller.client() == client && own_head.is_none_or(|head| head.ticket() == caller.ticket())
     }
 
+    /// A head that leaves the queue ends its client's grace period.
+    pub(super) fn end_grace_of_head(&mut self, leaving_ticket: &str) {
+        if let Some(head) = self.queue.front().filter(|it| it.ticket() == leaving_ticket) {
+            self.grace_periods.retain(|it| it.entry.client() != head.client());
+        }
+    }
+
     /// Starts the grace period of the head's client, and tells the first connected waiter of another
     /// client. Returns when it ends.
     pub(super) fn stall(&mut self) -> Instant {

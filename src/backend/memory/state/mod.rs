@@ -243,6 +243,7 @@ impl LockState {
         let kept = self.remove_hold(&caller.request.kept_ticket());
         if !self.queue.is_empty() {
             self.expire_holds(None);
+            self.end_grace_of_head(caller.ticket());
             self.dequeue(caller.ticket());
             self.promote_waiters(None);
         }
@@ -264,6 +265,7 @@ impl LockState {
         self.expire_holds(None);
         let was_fair_head =
             self.queue.front().is_some_and(|it| it.ticket() == ticket && it.is_fair());
+        self.end_grace_of_head(ticket);
         self.dequeue(ticket);
         if was_fair_head && !self.queue.is_empty() {
             self.holders().for_each(Entry::notify_contended);
