@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use simulation::{LOCK_SCRIPT, seeds};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::engine::LockTable;
+use crate::engine::{LockTable, RETRY_DELAY};
 use crate::error::LockError;
 use crate::history::connect;
 use crate::locks::Lock;
@@ -88,6 +89,8 @@ struct Site {
 /// What a fault allows.
 struct Aftermath {
     ended_at: Instant,
+    /// From the start of the fault until every failed request has been repeated.
+    retries: Range<Instant>,
     /// The runners whose jobs may be passed, until `excused_until`.
     excused: BTreeSet<usize>,
     excused_until: Instant,
@@ -160,6 +163,7 @@ impl Site {
     }
 
     async fn inflict(&self, fault: Fault, snapshot: Keys) -> Aftermath {
+        let started_at = Instant::now();
         let length = 500 * MILLI + up_to(7 * SECOND);
         let mut excused = BTreeSet::from([0]);
         let mut max_idle = GRACE_PERIOD;
@@ -194,10 +198,16 @@ impl Site {
             }
         }
         let ended_at = Instant::now();
+        // A waiter whose request has failed just before the reconnect sleeps before it repeats it.
+        let retried_at = match fault {
+            Fault::Outage(_) | Fault::Absence => ended_at + RETRY_DELAY,
+            Fault::Flush | Fault::Crash => ended_at,
+        };
         Aftermath {
             ended_at,
+            retries: started_at..retried_at,
             excused,
-            excused_until: ended_at
+            excused_until: retried_at
                 + if fault == Fault::Crash {
                     3600 * SECOND
                 } else {
@@ -228,14 +238,14 @@ impl Site {
     }
 
     fn check_order(&self, jobs: &[Job], aftermath: &Aftermath) -> Result<(), String> {
-        // Jobs that are granted together start in any order.
-        let slack = if self.primitive == Primitive::Lock {
-            Duration::ZERO
-        } else {
-            self.slack()
-        };
         for (later, job) in jobs.iter().enumerate() {
             let Some(start) = job.started else { continue };
+            // Jobs that are granted together start in any order.
+            let slack = match self.primitive {
+                Primitive::Lock => Duration::ZERO,
+                _ if aftermath.retries.contains(&start) => RETRY_DELAY + self.slack(),
+                _ => self.slack(),
+            };
             let is_passed = |older: &Job| {
                 older.started.is_none_or(|it| it > start + slack)
                     && !(aftermath.excused.contains(&older.runner)
@@ -304,7 +314,7 @@ async fn run(seed: u64) -> Result<(), String> {
         if fault == Fault::Flush {
             RECHECK_INTERVAL
         } else {
-            Duration::ZERO
+            aftermath.retries.end - aftermath.ended_at
         } + site.slack(),
     )
     .await;
