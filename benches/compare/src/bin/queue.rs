@@ -7,11 +7,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::support::server::Server;
 
@@ -146,8 +146,9 @@ macro_rules! workloads {
                 let before = queue_of_length(server, count).await;
                 close_every_connection(server);
                 println!("recovered in {:.0?}", recovery(server, count + 1).await);
-                // A head that takes too long to reconnect is evicted, and joins again at the back.
-                let entries = queue_of_length(server, count).await;
+                // A head that takes too long to reconnect is evicted, and joins again.
+                let entries = timeout(60 * SECOND, queue_of_length(server, count)).await;
+                let entries = entries.context("some waiters have not returned")?;
                 let evicted = before.iter().position(|entry| *entry == entries[0]);
                 println!("evicted at the head: {}", evicted.unwrap_or(count));
                 drain(queue, &entries).await
