@@ -57,7 +57,7 @@ struct Journal {
     timely_returns: usize,
     /// The waiters of clients that a busy machine made miss a deadline. They lose their positions.
     displaced: BTreeSet<String>,
-    /// The current script call has ended a grace period, which evicts every disconnected waiter.
+    /// The current script call has ended a grace period, which can evict every disconnected waiter.
     is_grace_over: bool,
     is_complete: bool,
 }

@@ -9,7 +9,8 @@
       expired through no fault of the head, whose client may be about to reconnect. But a `try` that
       only the queue blocks evicts it at once, because it cannot wait.
     * The end of a grace period also evicts every other fair waiter that is disconnected, so that any
-      number of crashed clients cost one period.
+      number of crashed clients cost one period. While all permits are held, those waiters delay nobody
+      and stay: they may be thousands that are still reconnecting, whose rejoins would overload the server.
     * Neither field counts if the request that finds it expired is a sign of life from its client.
 ]]
 
@@ -32,10 +33,11 @@ local function evict_waiters(lock, expired, request)
     end
   end
 
+  local evicts_absent = is_grace_over and head and lock.state.used_permits < tonumber(size_for(lock.state, head))
   for _, entry in ipairs(next(has_crashed) and entries or {}) do
     local client = client_of(entry)
     local is_evicted = has_crashed[client]
-      or is_grace_over and is_fair(entry:match('^%S*')) and not is_present(lock, entry, caller)
+      or evicts_absent and is_fair(entry:match('^%S*')) and not is_present(lock, entry, caller)
     if is_evicted and parse_entry(entry) then
       dequeue(lock, entry)
       late_head = entry ~= entries[1] and late_head

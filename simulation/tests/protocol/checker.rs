@@ -86,7 +86,7 @@ impl Snapshot {
     }
 
     /// Returns a fair waiter that a call dropped although none of its client's fields had expired. The
-    /// end of any grace period also evicts those that are disconnected.
+    /// end of any grace period may also evict those that are disconnected.
     fn dropped_fair_waiter<'a>(
         &self,
         before: &'a Self,

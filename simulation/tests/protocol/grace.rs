@@ -96,6 +96,18 @@ fn one_period_serves_any_number_of_disconnected_clients() {
     assert_eq!(queue.call(2100, "try", "b:1"), "granted");
 }
 
+/// Thousands of clients need longer than a period to reconnect. Their return would overload the server.
+#[test]
+fn period_that_ends_while_the_lock_is_held_evicts_only_its_client() {
+    let mut queue = Queue::new(&["x:01", "y:02", "z:03", "a:04"], &["a"]);
+    for at_ms in [1000, 6000, 8000] {
+        queue.call(at_ms, "rejoin", "a:04");
+    }
+    assert_eq!(queue.waiters(), ["y:02", "z:03", "a:04"]);
+    queue.call(9000, "release", "holder:1");
+    assert_eq!(queue.call(11_000, "rejoin", "a:04"), "granted");
+}
+
 #[test]
 fn head_outlasts_its_liveness_lease_by_a_grace_period() {
     for (returns_at, expected) in [(10_999, "granted"), (11_000, "rejoined")] {

@@ -63,9 +63,12 @@ impl LockState {
             }
         }
         if !crashed.is_empty() {
+            let has_free_permits =
+                |head: &Entry| self.used_permits() < u64::from(self.size(head.request.limit));
+            let evicts_absent = is_grace_over && self.queue.front().is_some_and(has_free_permits);
             self.queue.retain(|waiter| {
                 let is_absent = waiter.is_fair() && !waiter.is_present(caller);
-                !(is_grace_over && is_absent
+                !(evicts_absent && is_absent
                     || crashed.iter().any(|it| it.client() == waiter.client()))
             });
         }
