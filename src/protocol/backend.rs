@@ -146,6 +146,15 @@ pub trait Backend: Send + Sync + 'static {
     /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].
     fn probe(&self) {}
 
+    /// Starts gathering what [`Event::PrimaryChanged`] needs to date a loss. Only a client with write
+    /// locks calls this, so that no other pays for it. Idempotent.
+    fn track_replication(&self) {}
+
+    /// Returns whether an [`Event::PrimaryChanged`] can concern a write that starts now.
+    fn reports_lost_writes(&self) -> bool {
+        self.capabilities().can_change_primary
+    }
+
     /// Ends the backend's tasks and connections for good, as dropping it does. Idempotent.
     ///
     /// Later calls fail at once with [`Cause::Closed`](super::Cause::Closed), and those in flight

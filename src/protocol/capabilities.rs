@@ -71,7 +71,7 @@ pub struct Capabilities {
     /// A waiter's recheck repeats `Event::Contended`. Otherwise only a renewal makes up for a lost one.
     pub repeats_contention_events: bool,
 
-    /// The backend can send `Event::PrimaryChanged`.
+    /// The backend finds a new primary by itself, and then sends `Event::PrimaryChanged`.
     pub can_change_primary: bool,
     /// Locks can be on different servers, now or after a resharding.
     pub is_sharded: bool,

@@ -22,6 +22,7 @@ mod error;
 pub mod generation;
 mod inspect;
 pub mod log_name;
+mod lost_writes;
 mod pending;
 mod reply;
 mod request;
@@ -43,6 +44,7 @@ pub use error::{BackendError, Result};
 #[allow(unused_imports, reason = "only the network backends need them")]
 pub use error::{Cause, MigrationTarget};
 pub use inspect::{LockInfo, TicketInfo};
+pub use lost_writes::LostWrites;
 pub use pending::PendingReply;
 pub use reply::{Event, Grant, Reply};
 pub use request::{Kind, Operation, Request, TokenHint};

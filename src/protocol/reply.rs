@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::LostWrites;
+
 /// The outcome of an [`Operation`](super::Operation).
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Reply {
@@ -71,5 +73,5 @@ pub enum Event {
     /// Events are delivered again, possibly by a different server.
     Reconnected,
     /// The client has moved to another primary, which may lack the former one's latest changes.
-    PrimaryChanged,
+    PrimaryChanged(LostWrites),
 }

@@ -349,6 +349,32 @@ async fn plain_url_with_a_replica_gets_no_sentinel_row() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn says_whether_replication_offsets_are_visible() -> Result {
+    let (fixture, primary) = (Fixture::new().await?, start_primary());
+    let doctor = format!("doctor --url {}", primary.url());
+    fixture
+        .run(&doctor)
+        .await?
+        .assert_code(0)
+        .assert_stdout("replication offsets: none");
+    let _replica = start_replica(&primary);
+    wait_for_replicas(&primary, 1).await;
+    fixture
+        .run(&doctor)
+        .await?
+        .assert_code(0)
+        .assert_stdout("replication offsets: visible");
+    primary.connection().ok(&["ACL", "SETUSER", "default", "-info"]);
+    fixture
+        .run(&doctor)
+        .await?
+        .assert_code(0)
+        .assert_stdout("WARN  replication offsets: hidden");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn warns_of_a_refusing_or_single_sentinel() -> Result {
     let fixture = Fixture::new().await?;
     let primary = format!("127.0.0.1 {}", fixture.server.port());

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::protocol::timing::BACKOFF_THRESHOLD;
-use crate::protocol::{Event, LockInfo, Request, codec};
+use crate::protocol::{Event, LockInfo, LostWrites, Request, codec};
 use crate::scripts::{
     FENCED_SCRIPT, HGETALL_SCRIPT, INSPECT_SCRIPT, QUEUE_PTTL_SCRIPT, ScriptCall, decode_event,
     take_messages,
@@ -233,11 +233,11 @@ impl Node {
         connection.send(Event::Disconnected, Duration::ZERO);
     }
 
-    /// Moves every client to a new primary, which has all the data.
+    /// Moves every client to a new primary, which has all the data, but hides its offsets.
     pub fn fail_over(&self) {
         for connection in self.connections() {
             self.reconnect(&connection);
-            connection.send(Event::PrimaryChanged, Duration::ZERO);
+            connection.send(Event::PrimaryChanged(LostWrites::Unknown), Duration::ZERO);
         }
     }
 

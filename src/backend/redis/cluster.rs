@@ -17,7 +17,7 @@ use super::connection::{Connection, ConnectionEvent, Listener, not_connected};
 use super::error::SLOT_NOT_SERVED;
 use super::keys::hash_slot;
 use super::scripts::{Route, ScriptCall};
-use crate::protocol::{BackendError, Cause, Result, Strings};
+use crate::protocol::{BackendError, Cause, LostWrites, Result, Strings};
 use crate::runtime;
 use crate::runtime::try_join_all;
 use crate::sync::MutexExt;
@@ -228,13 +228,21 @@ impl SlotMap {
         ranges.next().map(|(_, primary)| primary)
     }
 
+    /// Returns a primary that has slots of `former` now, or any primary if `former` had none.
+    fn successor_of(&self, former: &Address, former_ranges: &SlotRanges) -> Option<&Address> {
+        let range = former_ranges.iter().find(|(_, primary)| *primary == former);
+        self.primary_for_slot(range.map_or(0, |(slot, _)| *slot))
+    }
+
     /// The client never reconnects to a former primary, so its outage ends with the connection to
     /// the node that has its slots now. Requests that wait for a reconnect are retried there. Otherwise
     /// the head of a fair queue could miss its grace period, although its client has returned.
     fn retire_nodes(&self, former_nodes: &Nodes, former_ranges: &SlotRanges) {
-        for (address, node) in former_nodes.iter().filter(|it| !self.nodes.contains_key(it.0)) {
-            let range = former_ranges.iter().find(|(_, primary)| *primary == address);
-            let successor = self.primary_for_slot(range.map_or(0, |(slot, _)| *slot));
+        for (address, node) in former_nodes {
+            if self.nodes.get(address).is_some_and(|current| Arc::ptr_eq(current, node)) {
+                continue;
+            }
+            let successor = self.successor_of(address, former_ranges);
             if let Some(successor) = successor.and_then(|it| self.nodes.get(it)) {
                 node.pass_outage_to(successor);
             }
@@ -282,29 +290,46 @@ impl Refresher {
     async fn refresh(&self) {
         let current = self.map.lock_unpoisoned().nodes.clone();
         let fetched = fetch_slot_ranges(&current).await;
-        let addresses = match &fetched {
-            Ok(assignments) => assignments.iter().map(|it| &it.primary).collect(),
-            // The seeds are a last resort, because they may belong to another cluster by now.
-            Err(_) => current.keys().chain(&self.seeds).collect(),
-        };
-        let nodes = self.nodes_at(addresses, &current);
-
         let mut map = self.map.lock_unpoisoned();
-        map.nodes = nodes;
-        match fetched {
-            Ok(assignments) => {
-                map.unassigned = unassigned_slots(&assignments);
-                map.nodes.values().for_each(|node| node.forget_refused_slot());
-                let former_ranges = std::mem::take(&mut map.ranges);
-                map.ranges
-                    .extend(assignments.into_iter().map(|it| (*it.slots.end(), it.primary)));
-                map.retire_nodes(&current, &former_ranges);
-                if former_ranges.values().any(|former| !map.nodes.contains_key(former)) {
-                    (self.listener)(ConnectionEvent::PrimaryChanged);
-                }
+        let assignments = match fetched {
+            Ok(assignments) => assignments,
+            Err(error) => {
+                // The seeds are a last resort, because they may belong to another cluster by now.
+                map.nodes = self.nodes_at(current.keys().chain(&self.seeds).collect(), &current);
+                map.last_error = error;
+                return;
             }
-            Err(error) => map.last_error = error,
+        };
+        map.unassigned = unassigned_slots(&assignments);
+        let ranges = assignments.into_iter().map(|it| (*it.slots.end(), it.primary));
+        let former_ranges = std::mem::replace(&mut map.ranges, ranges.collect());
+        let mut known = current.clone();
+        known.extend(self.follow_failovers(&map, &former_ranges));
+        map.nodes = self.nodes_at(map.ranges.values().collect(), &known);
+        map.nodes.values().for_each(|node| node.forget_refused_slot());
+        map.retire_nodes(&current, &former_ranges);
+    }
+
+    /// Connects to each node that has replaced a primary. `map` has new ranges, but the former nodes.
+    fn follow_failovers(&self, map: &SlotMap, former_ranges: &SlotRanges) -> Nodes {
+        let has_slots = |ranges: &SlotRanges, node| ranges.values().any(|it| it == node);
+        let mut successors = Nodes::new();
+        for (address, former) in &map.nodes {
+            if has_slots(&map.ranges, address) || !has_slots(former_ranges, address) {
+                continue;
+            }
+            match map.successor_of(address, former_ranges) {
+                Some(next) if !has_slots(former_ranges, next) && !successors.contains_key(next) => {
+                    let config = self.config.with_address(next.clone());
+                    let listener = self.deduplicating_listener(next.clone());
+                    let successor = former.open_successor(config, self.channel.clone(), listener);
+                    successors.insert(next.clone(), Arc::new(successor));
+                }
+                // Another shard has the slots, and its offsets say nothing about this one's writes.
+                _ => (self.listener)(ConnectionEvent::PrimaryChanged(LostWrites::Unknown)),
+            }
         }
+        successors
     }
 
     /// Returns one connection per distinct address. Opens those that `current` lacks.

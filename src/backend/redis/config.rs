@@ -1,6 +1,7 @@
 //! Server addresses and credentials, parsed from a URL.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::advice::Advice;
@@ -56,6 +57,8 @@ pub struct ServerConfig {
     pub policy: ConnectionPolicy,
     pub polling: Polling,
     pub full_server_log: Arc<FullServerLog>,
+    /// Whether the client has had a write lock, so that its health checks ask for offsets.
+    pub has_written: Arc<AtomicBool>,
     /// Ends every connection that is opened with this configuration or a copy of it.
     pub close_signal: CloseSignal,
     #[cfg(feature = "any-tls")]
@@ -144,6 +147,7 @@ impl ServerConfig {
             policy: ConnectionPolicy::for_lease(options.lease),
             polling: Polling::default(),
             full_server_log: Arc::default(),
+            has_written: Arc::default(),
             close_signal: CloseSignal::default(),
             #[cfg(feature = "any-tls")]
             tls: use_tls.then(|| TlsOptions::from_url(url)).transpose()?,

@@ -58,10 +58,7 @@ impl Row {
             Self::Cluster => "for about cluster-node-timeout plus a lease",
             Self::MinReplicas => "for about min-replicas-max-lag plus a lease",
             Self::Unprotected => "for as long as a client reaches only the old primary",
-            Self::Endpoint => {
-                "for as long as a client stays connected to the old primary, and leave cached \
-                 values stale until their next write or max_age"
-            }
+            Self::Endpoint => "for as long as a client stays connected to the old primary",
         };
         Check::Warning(format!(
             "partitions: can cause two holders {duration} ({row}; use fencing, or set the URL \

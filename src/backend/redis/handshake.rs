@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Subscription;
 use super::error::{UNSUPPORTED_VERSION, is_closed_connection};
+use super::lineage::{INFO_REPLICATION, Replication};
 use super::raw_connection::RawConnection;
 use super::scripts::{self, Script};
 use crate::protocol::{BackendError, Cause, Result};
@@ -29,6 +30,7 @@ pub struct Established {
     pub has_shard_channels: bool,
     /// The server's `maxmemory-policy`, unless the ACL denies `INFO`.
     pub eviction_policy: Option<String>,
+    pub replication: Replication,
 }
 
 /// Which scripts a handshake sends.
@@ -62,13 +64,14 @@ pub async fn establish(
             is_subscription_pending: false,
             has_shard_channels: false,
             eviction_policy: None,
+            replication: Replication::Hidden,
         });
     }
     let started_at = Instant::now();
     let needed = scripts::ALL.map(|script| config.polling.select(script));
     let marker = scripts::marker(&needed);
     // Pipelined into one round trip.
-    let (hello, may_load, has_marker, numsub, memory) = tokio::join!(
+    let (hello, may_load, has_marker, numsub, memory, replication) = tokio::join!(
         biased;
         connection.send(HELLO),
         // Detect a missing permission now, rather than after the server's next restart.
@@ -77,6 +80,7 @@ pub async fn establish(
         // The lock script uses this only under contention. Detect a missing permission now.
         connection.send(&["PUBSUB", "NUMSUB"]),
         connection.send(&["INFO", "memory"]),
+        connection.send(INFO_REPLICATION),
     );
     let hello = hello?;
     check_server(config, &hello)?;
@@ -108,6 +112,7 @@ pub async fn establish(
         is_subscription_pending,
         has_shard_channels: !is_older_than(&hello, SHARD_CHANNELS_VERSION),
         eviction_policy: info_field(&memory, "maxmemory_policy").map(str::to_owned),
+        replication: Replication::parse(&replication.unwrap_or_default().concat()),
     })
 }
 

@@ -31,7 +31,7 @@ impl Inbox {
                 self.contended.iter().for_each(|locks| locks.on_reconnected());
                 Event::Reconnected
             }
-            ConnectionEvent::PrimaryChanged => Event::PrimaryChanged,
+            ConnectionEvent::PrimaryChanged(lost) => Event::PrimaryChanged(lost),
             ConnectionEvent::Disconnected => {
                 // The next server may not know the tokens that were issued from the current floor.
                 self.token_floor.fetch_add(TOKENS_PER_GRANT, Relaxed);

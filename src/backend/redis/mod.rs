@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `batch` | Combines concurrent lock requests into one script call |
 //! | `inspect`, `ping` | List locks; check connectivity |
-//! | `exposure`, `rejoin_access` | Tell `doctor` what a partition can do, and whether the ACL lacks `LINSERT` |
+//! | `exposure`, `offset_access`, `rejoin_access` | Tell `doctor` what a partition can do, whether offsets are hidden, and whether the ACL lacks `LINSERT` |
 //! | `inbox` | Turns messages into protocol events |
 //! | `contended` | Chooses the locks whose messages stay within their shard |
 //! | `receipts` | Whether the ACL admits receipts, and their removal |
@@ -24,6 +24,7 @@
 //! | `config`, `exit` | URLs, and the settings for releases after the runtime has shut down. They import each other |
 //! | `polling` | The mode for servers that shard pub/sub |
 //! | `error`, `keys`, `scripts` | Error classes, key names, Lua sources |
+//! | `lineage` | Notices a failover, and tells which writes it may have lost |
 //! | `lock_script` | Joins the parts of the lock script |
 //! | `advice`, `token_scale`, `voters` | Suggested URLs, token conversion, Redlock server identity |
 
@@ -43,7 +44,9 @@ mod handshake;
 mod inbox;
 mod inspect;
 pub mod keys;
+mod lineage;
 mod lock_script;
+mod offset_access;
 pub mod ping;
 mod polling;
 mod raw_connection;
@@ -250,7 +253,14 @@ impl RedisBackend {
         let exposure = exposure::check(&self.config, &self.router.server_info().await);
         let sentinels = sentinel::diagnose(&self.config.discovery).await;
         let rejoin = rejoin_access::check(&self.router, &self.keys).await;
-        exposure.into_iter().chain(sentinels).chain(rejoin).chain([check]).collect()
+        let offsets = offset_access::check(&self.router, &self.config.discovery).await;
+        exposure
+            .into_iter()
+            .chain(offsets)
+            .chain(sentinels)
+            .chain(rejoin)
+            .chain([check])
+            .collect()
     }
 
     async fn list(&self, selection: Selection) -> Result<Vec<LockInfo>> {
@@ -329,6 +339,17 @@ impl Backend for RedisBackend {
         let mut options = self.options.clone();
         options.client_id += ".exit";
         Some(Self::start(self.router.exit_config(&self.config), &options))
+    }
+
+    fn track_replication(&self) {
+        self.config.has_written.store(true, Relaxed);
+    }
+
+    fn reports_lost_writes(&self) -> bool {
+        match (&self.config.discovery, &*self.router) {
+            (Discovery::Direct, Router::Single(connection)) => connection.has_seen_replication(),
+            _ => true,
+        }
     }
 
     fn probe(&self) {

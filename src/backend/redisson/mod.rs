@@ -363,7 +363,7 @@ fn event_listener(subscriptions: Arc<Subscriptions>, events: UnboundedSender<Eve
         ConnectionEvent::Disconnected => emit(Event::Disconnected),
         ConnectionEvent::Message(message) if is_duplicate(&message.payload) => {}
         // This format has no caches to invalidate.
-        ConnectionEvent::PrimaryChanged => {}
+        ConnectionEvent::PrimaryChanged(_) => {}
         ConnectionEvent::Message(message) => {
             subscriptions.wake(&message.channel);
             // The client's own channel carries only revocations, which need no lock name.

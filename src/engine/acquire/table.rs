@@ -288,7 +288,7 @@ impl LockEntry {
         let ticket = claim.ticket();
         *self.last_acquire.lock_unpoisoned() = Some(LastAcquire::Ticket(Arc::downgrade(ticket)));
         if ticket.request.kind == Kind::Write {
-            self.session().waiting.observer.on_write_granted(self.session(), &self.name);
+            self.session().waiting.observer.on_write_granted(self.session(), ticket);
         }
         if self.table.idle_policy == IdlePolicy::Retain && claim.hold().is_first_use() {
             match claim {

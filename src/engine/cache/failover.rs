@@ -2,115 +2,84 @@
 //!
 //! During a failover, clients move to the new primary at different times. A write lock that the old
 //! one grants meanwhile invalidates nothing on the new one, where a cache may already hold the key.
-//! So a client that moves acquires the locks of its writes once more.
-//!
-//! A partition can last for any time, and the client cannot tell when it began. So no write is too
-//! old to repeat. To bound its memory, the client replaces the oldest names by their *stems*, the
-//! text before the first colon, and invalidates everything that is cached under one of those stems.
+//! So a client that moves acquires the locks of its writes once more. The backend tells it which of
+//! them may be lost, and its [`WriteHistory`] has their names.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use futures_util::future::AbortHandle;
 use futures_util::{StreamExt, stream};
-use lru::LruCache;
 use tokio::time::{Instant, sleep};
 
-use super::timing::{MIN_LOOKUP_TIMEOUT, UNMARKED_READER_TIME, WRITE_HISTORY};
+use super::timing::{MIN_LOOKUP_TIMEOUT, UNMARKED_READER_TIME};
+use super::write_history::{Stems, Targets, WriteHistory};
 use crate::engine::lease::owned::{OwnedTicket, Wait};
 use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
 use crate::engine::session::retry::RETRY_DELAY;
+use crate::engine::session::ticket::Ticket;
 use crate::engine::session::window::Priority;
 use crate::error::LockError;
 use crate::protocol::volume::CoveredHold;
-use crate::protocol::{Kind, LockInfo, TicketId, TicketTags, generation};
+use crate::protocol::{Kind, LockInfo, LostWrites, TicketId, TicketTags, generation};
 use crate::sync::MutexExt;
 use crate::telemetry;
 
-/// This many names are kept, however old they are.
-const MIN_NAMES: usize = 10_000;
-
-const MAX_NAMES: usize = 100_000;
-
-/// With this many stems, all caches are cleared.
-const MAX_STEMS: usize = 1000;
-
 const MAX_CONCURRENT_WRITES: usize = 256;
 
-pub struct RecentWrites(Mutex<State>);
-
-struct State {
-    names: LruCache<Arc<str>, Instant>,
-    dropped: Stems,
-    repetition: Option<AbortHandle>,
+#[derive(Default)]
+pub struct RecentWrites {
+    history: Mutex<WriteHistory>,
+    /// Oldest first. Only the last can still be running.
+    repetitions: Mutex<Vec<Repetition>>,
 }
 
-/// The stems of the names that were dropped.
-#[derive(Clone, Default)]
-struct Stems(BTreeSet<Arc<str>>);
-
-impl Default for RecentWrites {
-    fn default() -> Self {
-        Self(Mutex::new(State {
-            names: LruCache::unbounded(),
-            dropped: Stems::default(),
-            repetition: None,
-        }))
-    }
+struct Repetition {
+    covers: LostWrites,
+    ended_at: Arc<OnceLock<Instant>>,
+    task: AbortHandle,
 }
 
 impl RecentWrites {
-    pub fn record(&self, lock: &Arc<str>) {
-        let (now, mut state) = (Instant::now(), self.0.lock_unpoisoned());
-        let State { names, dropped, .. } = &mut *state;
-        names.put(lock.clone(), now);
-        while names.len() > MIN_NAMES
-            && (names.len() > MAX_NAMES
-                || names.peek_lru().is_some_and(|(_, at)| now - *at > WRITE_HISTORY))
-            && let Some((name, _)) = names.pop_lru()
-        {
-            dropped.insert(&name);
-        }
+    pub fn begin(&self, ticket: &Ticket) {
+        self.history
+            .lock_unpoisoned()
+            .begin(ticket.sequence, ticket.request.lock.clone());
     }
 
-    /// The names stay recorded, because the client can be sent back and forth. Each repetition
-    /// therefore covers the previous one, and replaces it.
-    pub fn repeat(&self, session: &Arc<Session>) {
-        let mut state = self.0.lock_unpoisoned();
-        let names = state.names.iter().map(|(lock, _)| lock);
-        // A stem can be the name of an older client's `Cached`, whose hold is not marked.
-        let locks = names.chain(&state.dropped.0).cloned().collect();
-        let (weak, dropped) = (Arc::downgrade(session), state.dropped.clone());
-        let repetition = session.tasks.spawn(async move {
-            tokio::join!(repeat_all(&weak, locks), repeat_stems(&weak, &dropped))
+    pub fn end(&self, ticket: &Ticket) {
+        self.history.lock_unpoisoned().end(ticket.sequence);
+    }
+
+    pub fn repeat(&self, session: &Arc<Session>, mut lost: LostWrites) {
+        let mut repetitions = self.repetitions.lock_unpoisoned();
+        // A repetition can be lost like any write. This one then covers it, and replaces it.
+        while let Some(earlier) = repetitions.pop_if(|it| it.is_among(lost)) {
+            earlier.task.abort();
+            lost = lost.union(earlier.covers);
+        }
+        let Targets { locks, stems } = self.history.lock_unpoisoned().targets(lost);
+        let (weak, ended_at) = (Arc::downgrade(session), Arc::new(OnceLock::new()));
+        repetitions.push(Repetition {
+            covers: lost,
+            ended_at: ended_at.clone(),
+            task: session.tasks.spawn(async move {
+                tokio::join!(repeat_all(&weak, locks), repeat_stems(&weak, &stems));
+                ended_at.get_or_init(Instant::now);
+            }),
         });
-        if let Some(previous) = state.repetition.replace(repetition) {
-            previous.abort();
-        }
     }
 }
 
-impl Stems {
-    fn insert(&mut self, name: &str) {
-        if !self.includes(name) {
-            self.0.insert(stem(name).into());
-        }
+impl Repetition {
+    fn is_among(&self, lost: LostWrites) -> bool {
+        self.ended_at.get().is_none_or(|ended_at| lost.includes(*ended_at))
     }
-
-    fn includes(&self, name: &str) -> bool {
-        self.0.len() >= MAX_STEMS || self.0.contains(stem(name))
-    }
-}
-
-/// A cache and the locks of its keys have the same stem.
-fn stem(name: &str) -> &str {
-    name.split_once(':').map_or(name, |(stem, _)| stem)
 }
 
 /// Invalidates the values that may have had a dropped name.
 async fn repeat_stems(weak: &Weak<Session>, dropped: &Stems) {
-    if dropped.0.is_empty() {
+    if dropped.is_empty() {
         return;
     }
     // One write clears a keyed cache, which leaves little for the second listing.

@@ -59,6 +59,7 @@
 //! | [`writer`] | What a client's writers do about caches, with the two modules below |
 //! | [`blocked`] | Steps aside for an unresponsive cache, and revokes the holds of one that has crashed |
 //! | [`failover`] | Repeats the invalidations that a former primary may not have passed on |
+//! | [`write_history`] | Remembers the names that this client has written, and when |
 
 mod blocked;
 pub mod ended;
@@ -68,4 +69,5 @@ pub mod read;
 pub mod signal;
 pub mod timing;
 pub mod volume;
+mod write_history;
 pub mod writer;

@@ -7,7 +7,7 @@ use super::failover::RecentWrites;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::waiting::{AcquireObserver, Aside};
-use crate::protocol::{Feature, Reply};
+use crate::protocol::{Feature, LostWrites, Reply};
 
 #[derive(Default)]
 pub struct Writers {
@@ -34,14 +34,19 @@ impl AcquireObserver for Writers {
         }
     }
 
-    fn on_write_granted(&self, session: &Session, lock: &Arc<str>) {
-        self.blocked.on_write_granted(lock);
-        if session.capabilities().can_change_primary {
-            self.recent_writes.record(lock);
+    fn on_write_granted(&self, session: &Session, ticket: &Ticket) {
+        self.blocked.on_write_granted(&ticket.request.lock);
+        session.backend.track_replication();
+        if session.backend.reports_lost_writes() {
+            self.recent_writes.begin(ticket);
         }
     }
 
-    fn on_primary_changed(&self, session: &Arc<Session>) {
-        self.recent_writes.repeat(session);
+    fn on_write_ended(&self, ticket: &Ticket) {
+        self.recent_writes.end(ticket);
+    }
+
+    fn on_primary_changed(&self, session: &Arc<Session>, lost: LostWrites) {
+        self.recent_writes.repeat(session, lost);
     }
 }

@@ -67,7 +67,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
             session.registry.for_each(Ticket::on_disconnected);
         }
         Event::Unreachable => session.link.on_disconnected(),
-        Event::PrimaryChanged => session.waiting.observer.on_primary_changed(&session),
+        Event::PrimaryChanged(lost) => session.waiting.observer.on_primary_changed(&session, lost),
         Event::Reconnected => {
             session.failures.reconnected();
             session.link.on_reconnected();

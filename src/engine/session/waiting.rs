@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Session;
 use super::ticket::Ticket;
-use crate::protocol::Reply;
+use crate::protocol::{LostWrites, Reply};
 use crate::sync::atomic::{
     AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst,
 };
@@ -25,9 +25,12 @@ pub trait AcquireObserver: Send + Sync {
         aside: Option<&Arc<Aside>>,
     );
 
-    fn on_write_granted(&self, session: &Session, lock: &Arc<str>);
+    fn on_write_granted(&self, session: &Session, ticket: &Ticket);
 
-    fn on_primary_changed(&self, session: &Arc<Session>);
+    /// No guard uses this write ticket any longer. It may never have been granted.
+    fn on_write_ended(&self, ticket: &Ticket);
+
+    fn on_primary_changed(&self, session: &Arc<Session>, lost: LostWrites);
 }
 
 /// Tells a writer to leave the queue, and to return. It outlasts the writer's tickets, and is dropped

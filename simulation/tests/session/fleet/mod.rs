@@ -23,7 +23,7 @@ use self::rows::Rows;
 use self::server::Server;
 pub use self::server::Speed;
 use crate::engine::MIN_WINDOW;
-use crate::protocol::Event;
+use crate::protocol::{Event, LostWrites};
 
 /// Round trips.
 pub const NEAR: Duration = Duration::from_millis(1);
@@ -89,9 +89,9 @@ impl Fleet {
     /// Moves every client to a new primary, which has all the data.
     pub async fn fail_over(&self, outage: Duration) {
         self.reconnect(outage).await;
-        self.all()
-            .iter()
-            .for_each(|client| client.connection.report(Event::PrimaryChanged));
+        self.all().iter().for_each(|client| {
+            client.connection.report(Event::PrimaryChanged(LostWrites::Unknown))
+        });
     }
 
     pub async fn close(&self) {

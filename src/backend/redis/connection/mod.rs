@@ -2,6 +2,7 @@
 //!
 //! A background [`Supervisor`] owns the socket and publishes it through a watch channel.
 
+mod health;
 mod supervisor;
 
 use std::collections::BTreeSet;
@@ -20,10 +21,13 @@ use self::supervisor::Supervisor;
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Message;
 use super::handshake::Loading;
+use super::lineage::Lineage;
 use super::raw_connection::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
-use crate::protocol::{BackendError, Cause, CloseSignal, Result, ServerInfo, Strings, codec};
+use crate::protocol::{
+    BackendError, Cause, CloseSignal, LostWrites, Result, ServerInfo, Strings, codec,
+};
 use crate::runtime;
 use crate::sync::MutexExt;
 use crate::telemetry::FullServerLog;
@@ -39,7 +43,7 @@ pub enum ConnectionEvent {
     Message(Message),
     Disconnected,
     /// Another server has taken over from one that this client has used.
-    PrimaryChanged,
+    PrimaryChanged(LostWrites),
 }
 
 /// Called on the supervisor's task, so it must not block.
@@ -82,7 +86,12 @@ impl Socket {
             ConnectionEvent::Connected if !was_lost.load(SeqCst) => {}
             event => listener(event),
         });
-        Arc::new(Connection::start(self.config.clone(), None, forward))
+        Arc::new(Connection::start(
+            self.config.clone(),
+            None,
+            forward,
+            Lineage::default(),
+        ))
     }
 }
 
@@ -93,6 +102,7 @@ pub struct Connection {
     probe_requested: Arc<Notify>,
     has_refused_slot: Arc<AtomicBool>,
     history: Arc<ConnectionHistory>,
+    lineage: Arc<Mutex<Lineage>>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
     fails_if_refused: bool,
@@ -104,7 +114,20 @@ pub struct Connection {
 impl Connection {
     /// Starts connecting in the background, with a subscription to `channel`.
     pub fn open(config: ServerConfig, channel: String, listener: Listener) -> Self {
-        Self::start(config, Some(channel), listener)
+        Self::start(config, Some(channel), listener, Lineage::default())
+    }
+
+    /// Like [`open`](Self::open), for the cluster node that has replaced this one. Once it is
+    /// connected, it reports [`ConnectionEvent::PrimaryChanged`].
+    pub fn open_successor(
+        &self,
+        config: ServerConfig,
+        channel: String,
+        listener: Listener,
+    ) -> Self {
+        // A copy, because requests in flight can keep this connection and its health checks alive.
+        let lineage = self.lineage.lock_unpoisoned().clone();
+        Self::start(config, Some(channel), listener, lineage)
     }
 
     /// Starts an additional connection to `config.address`, without a subscription.
@@ -112,10 +135,15 @@ impl Connection {
         if let Discovery::Sentinel(_) = config.discovery {
             config.discovery = Discovery::Direct;
         }
-        Self::start(config, None, Arc::new(drop))
+        Self::start(config, None, Arc::new(drop), Lineage::default())
     }
 
-    fn start(config: ServerConfig, channel: Option<String>, listener: Listener) -> Self {
+    fn start(
+        config: ServerConfig,
+        channel: Option<String>,
+        listener: Listener,
+        lineage: Lineage,
+    ) -> Self {
         let (channel, loading) = match config.exit {
             Some(_) => (None, Loading::Trusted),
             None => (channel, Loading::IfMissing),
@@ -131,7 +159,7 @@ impl Connection {
         let supervisor = Supervisor {
             history: history.clone(),
             loading: Mutex::new(loading),
-            address: Mutex::default(),
+            lineage: Arc::new(Mutex::new(lineage)),
             is_cluster_down: AtomicBool::new(false),
             has_refused_slot: has_refused_slot.clone(),
             channel,
@@ -148,6 +176,7 @@ impl Connection {
             probe_requested,
             has_refused_slot,
             history,
+            lineage: supervisor.lineage.clone(),
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
             fails_if_refused: config.fails_if_refused,
@@ -269,6 +298,10 @@ impl Connection {
             address: self.address.to_string(),
             report: self.send(&["INFO"]).await.map(|reply| reply.concat()),
         }
+    }
+
+    pub fn has_seen_replication(&self) -> bool {
+        self.lineage.lock_unpoisoned().has_seen_replication()
     }
 
     /// Triggers a health check.

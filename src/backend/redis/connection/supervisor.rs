@@ -1,6 +1,6 @@
 //! The task that connects, checks the server's health, and reconnects.
 //!
-//! The check is a `HELLO`, at least every [`HEALTH_CHECK_INTERVAL`]. It notices a demotion, and
+//! A health check runs at least every [`HEALTH_CHECK_INTERVAL`]. It notices a demotion, and
 //! keeps proxies from closing an idle connection. A full Redis 8.8 refuses `SUBSCRIBE`, so the
 //! client then connects without notifications, and tries again every [`RESUBSCRIBE_INTERVAL`].
 
@@ -14,19 +14,20 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::health::{Health, HealthCheck};
 use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
 use crate::backend::redis::cluster_state;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
 use crate::backend::redis::error::{CLUSTER_DOWN, SLOT_NOT_SERVED};
-use crate::backend::redis::handshake::{self, HELLO, Loading};
+use crate::backend::redis::handshake::{self, Loading};
+use crate::backend::redis::lineage::{Lineage, Replication};
 use crate::backend::redis::raw_connection::RawConnection;
 use crate::backend::redis::reauthenticate::keep_authenticated;
 use crate::backend::redis::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
-use crate::url::Address;
 
 /// How often the server's role is checked, unless a probe comes first.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -41,8 +42,7 @@ pub(super) struct Supervisor {
     pub probe_requested: Arc<Notify>,
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
-    /// That of the latest socket.
-    pub address: Mutex<Option<Address>>,
+    pub lineage: Arc<Mutex<Lineage>>,
     /// Whether the server is a cluster node that has refused all keys, and not recovered since.
     pub is_cluster_down: AtomicBool,
     pub has_refused_slot: Arc<AtomicBool>,
@@ -98,6 +98,7 @@ impl Supervisor {
     /// Connects, delivers messages until the socket becomes unusable, and returns the reason.
     async fn serve(&self, config: &ServerConfig) -> BackendError {
         let loading = *self.loading.lock_unpoisoned();
+        let started_at = Instant::now();
         let handshake = handshake::establish(config, self.channel.as_deref(), loading).boxed();
         let mut established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
             Ok(Ok(established)) => established,
@@ -135,11 +136,27 @@ impl Supervisor {
             listener: self.listener.clone(),
         };
         let socket = Arc::new(socket);
+        // An auxiliary connection would repeat the reports of the main one.
+        let lineage = self.channel.is_some().then_some(&*self.lineage);
+        let check = HealthCheck {
+            socket: &socket,
+            lineage: lineage.filter(|_| established.replication != Replication::Hidden),
+        };
+        // Before the socket is published, so that its first write is remembered.
+        let lost = lineage.and_then(|lineage| {
+            let address = config.address.to_string();
+            lineage
+                .lock_unpoisoned()
+                .on_connected(&address, established.replication, started_at)
+        });
         self.publish_socket(&socket);
+        if let Some(lost) = lost {
+            (self.listener)(ConnectionEvent::PrimaryChanged(lost));
+        }
         let deliver = |message| (self.listener)(ConnectionEvent::Message(message));
         let error = tokio::select! {
             error = receive(&mut established.subscription, deliver) => error,
-            error = self.monitor_health(&socket) => error,
+            error = self.monitor_health(&socket, check) => error,
             never = keep_authenticated(&socket.raw, config) => match never {},
             () = self.wait_until_subscribable(config), if established.is_subscription_pending => {
                 BackendError::transient("reconnecting to subscribe")
@@ -199,21 +216,25 @@ impl Supervisor {
     }
 
     /// Returns when the server stops replying, or is no longer the primary.
-    async fn monitor_health(&self, socket: &Arc<Socket>) -> BackendError {
+    async fn monitor_health(
+        &self,
+        socket: &Arc<Socket>,
+        mut check: HealthCheck<'_>,
+    ) -> BackendError {
         let Socket { raw, config, .. } = &**socket;
         let initial_round_trip = raw.round_trip_time();
         config.policy.observe_round_trip(initial_round_trip);
         loop {
             let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
             let sent_at = Instant::now();
-            let mut hello = pin!(raw.send(HELLO));
-            let Some(reply) = raw.while_responsive(hello.as_mut()).await else {
+            let mut request = pin!(check.run());
+            let Some(health) = raw.while_responsive(request.as_mut()).await else {
                 // Reported before the socket is given up, because another server may already have
                 // replaced this one and be granting our locks to others.
                 let timed_out = BackendError::transient("request timed out");
                 self.publish_failure(timed_out.clone().at(&config.address));
                 raw.endpoint.avoid();
-                if !is_only_slow(config, hello, sent_at).await {
+                if !is_only_slow(config, request, sent_at).await {
                     return timed_out;
                 }
                 config.policy.observe_round_trip(sent_at.elapsed());
@@ -236,9 +257,7 @@ impl Supervisor {
             // The allowance for a slow server ends when it recovers.
             let round_trip = sent_at.elapsed().min(raw.round_trip_time());
             raw.set_round_trip_time(round_trip.max(initial_round_trip));
-            if let Ok(hello) = reply
-                && let Err(error) = handshake::check_server(config, &hello)
-            {
+            if let Health::Unsuitable(error) = health {
                 return error;
             }
         }
@@ -247,11 +266,6 @@ impl Supervisor {
     fn publish_socket(&self, socket: &Arc<Socket>) {
         let _ = self.state.send_replace(Ok(socket.clone()));
         (self.listener)(ConnectionEvent::Connected);
-        let address = &socket.config.address;
-        let previous = self.address.lock_unpoisoned().replace(address.clone());
-        if previous.is_some_and(|previous| previous != *address) {
-            (self.listener)(ConnectionEvent::PrimaryChanged);
-        }
         // An auxiliary connection would repeat the messages of the main one.
         if self.channel.is_some() {
             self.history.record_connection(&socket.config.address);
@@ -285,7 +299,7 @@ async fn receive(subscription: &mut Subscription, deliver: impl Fn(Message)) -> 
 /// ready.
 async fn is_only_slow(
     config: &ServerConfig,
-    overdue_hello: impl Future<Output = Result<Vec<String>>>,
+    overdue_check: impl Future<Output = Health>,
     sent_at: Instant,
 ) -> bool {
     let reconnect = async {
@@ -295,9 +309,7 @@ async fn is_only_slow(
     };
     tokio::select! {
         biased;
-        reply = overdue_hello => {
-            reply.is_ok_and(|hello| handshake::check_server(config, &hello).is_ok())
-        }
+        health = overdue_check => matches!(health, Health::Good),
         () = sleep_until(sent_at + config.policy.response_timeout()) => false,
         () = reconnect => false,
     }

@@ -93,7 +93,7 @@ async fn forward_events(
             Event::Recheck { .. }
             | Event::Stalled { .. }
             | Event::Contended { .. }
-            | Event::PrimaryChanged
+            | Event::PrimaryChanged(_)
             | Event::Unreachable
             | Event::Disconnected => event,
         };

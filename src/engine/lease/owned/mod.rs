@@ -33,7 +33,7 @@ use crate::engine::session::renewal::renew_unpinned;
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::waiting::Aside;
 use crate::error::{LockError, Lost};
-use crate::protocol::{BackendError, PendingReply, Reply};
+use crate::protocol::{BackendError, Kind, PendingReply, Reply};
 use crate::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 pub struct OwnedTicket {
@@ -140,6 +140,9 @@ impl Drop for OwnedTicket {
     fn drop(&mut self) {
         if self.release_on_drop.load(Relaxed) {
             release(&self.session, &self.ticket);
+        }
+        if self.ticket.request.kind == Kind::Write {
+            self.session.waiting.observer.on_write_ended(&self.ticket);
         }
     }
 }

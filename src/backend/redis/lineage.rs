@@ -1,0 +1,227 @@
+//! Notices a failover, and tells which of this client's writes it may have lost.
+//!
+//! A primary's changes form a replication stream with a random ID. A promoted replica starts a new
+//! stream, and reports how much of its parent's stream it has. A client notes the stream's offset at
+//! each handshake, and a writer also at each health check. Those *checkpoints* turn the report into a
+//! time on the client's own clock. The new ID also reveals a failover behind a name or a proxy.
+//!
+//! # Why earlier writes need no repetition
+//!
+//! Suppose that the client asked primary A for its offset at time t, and that B has received a later
+//! byte of A's stream. Then B was still a replica at t, and has everything that A did before t. For a
+//! write that ended before t, B therefore has the removal of every older read hold, and granted none
+//! of its own before the write ended. So no hold on B protects an older value.
+//!
+//! The engine repeats every other write. A repetition counts as a write, which extends the argument
+//! to any series of moves. If there is no such t, because the server hides its offsets or the client
+//! has skipped a primary, the loss is [`LostWrites::Unknown`].
+
+use tokio::time::Instant;
+
+use crate::protocol::LostWrites;
+
+pub const INFO_REPLICATION: &[&str] = &["INFO", "replication"];
+
+/// What a server has replied to [`INFO_REPLICATION`].
+#[derive(PartialEq, Debug)]
+pub enum Replication {
+    Primary(Stream),
+    /// A primary that keeps no stream, because it has had no replica lately.
+    Unreplicated,
+    Replica,
+    /// The server refuses the command, or omits a field.
+    Hidden,
+}
+
+#[derive(PartialEq, Debug)]
+pub struct Stream {
+    end: Position,
+    /// Where it left its parent, if it began with a promotion or a restart from a snapshot.
+    fork: Option<Position>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+struct Position {
+    stream_id: String,
+    /// The number of bytes up to here.
+    offset: i64,
+}
+
+#[derive(Clone)]
+struct Checkpoint {
+    asked_at: Instant,
+    position: Position,
+}
+
+/// What a client knows of the successive primaries of one shard.
+#[derive(Clone, Default)]
+pub struct Lineage {
+    /// That of the latest connection.
+    address: Option<String>,
+    /// Oldest first.
+    checkpoints: Vec<Checkpoint>,
+}
+
+impl Replication {
+    pub fn parse(info: &str) -> Self {
+        Self::try_parse(info).unwrap_or(Self::Hidden)
+    }
+
+    fn try_parse(info: &str) -> Option<Self> {
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
+        if field("role:")? != "master" {
+            return Some(Self::Replica);
+        }
+        let end = Position {
+            stream_id: field("master_replid:")?.to_owned(),
+            offset: field("master_repl_offset:")?.parse().ok()?,
+        };
+        let parent_id = field("master_replid2:")?;
+        // Bytes are numbered from 1. Without a parent, this is -1.
+        let first_missing_byte: i64 = field("second_repl_offset:")?.parse().ok()?;
+        let fork = (first_missing_byte > 0).then(|| Position {
+            stream_id: parent_id.to_owned(),
+            offset: first_missing_byte - 1,
+        });
+        Some(match field("repl_backlog_active:")? {
+            "1" => Self::Primary(Stream { end, fork }),
+            _ => Self::Unreplicated,
+        })
+    }
+}
+
+impl Stream {
+    fn continues(&self, earlier: &Position) -> bool {
+        match &self.fork {
+            // An idle parent's offset still equals the fork's long after the promotion.
+            Some(fork) if fork.stream_id == earlier.stream_id => earlier.offset < fork.offset,
+            _ => self.end.stream_id == earlier.stream_id && earlier.offset <= self.end.offset,
+        }
+    }
+}
+
+impl Lineage {
+    /// Records a handshake. Returns `None` unless it has reached another primary.
+    pub fn on_connected(
+        &mut self,
+        address: &str,
+        replication: Replication,
+        asked_at: Instant,
+    ) -> Option<LostWrites> {
+        let has_moved = self.address.replace(address.to_owned()).is_some_and(|it| it != address);
+        let Replication::Primary(stream) = replication else {
+            return has_moved.then_some(LostWrites::Unknown);
+        };
+        let lost = (has_moved || self.is_another_branch(&stream)).then(|| self.lost_on(&stream));
+        self.add_checkpoint(stream, asked_at);
+        lost
+    }
+
+    /// Also thins out the older checkpoints, to gaps of at most half their age.
+    pub fn add_checkpoint(&mut self, stream: Stream, asked_at: Instant) {
+        let position = stream.end;
+        self.checkpoints.push(Checkpoint { asked_at, position });
+        let is_dense = |three: &[Checkpoint]| {
+            let (first, last) = (three[0].asked_at, three[2].asked_at);
+            last - first <= (asked_at - last) / 2
+        };
+        if let Some(index) = self.checkpoints.windows(3).position(is_dense) {
+            self.checkpoints.remove(index + 1);
+        }
+    }
+
+    pub fn has_seen_replication(&self) -> bool {
+        !self.checkpoints.is_empty()
+    }
+
+    /// A new stream without a parent is no branch: its server has restarted, or gained a replica.
+    fn is_another_branch(&self, stream: &Stream) -> bool {
+        let is_on_it = |it: &Checkpoint| it.position.stream_id == stream.end.stream_id;
+        self.checkpoints.last().is_some_and(|latest| !is_on_it(latest))
+            && (stream.fork.is_some() || self.checkpoints.iter().any(is_on_it))
+    }
+
+    fn lost_on(&self, stream: &Stream) -> LostWrites {
+        let latest = self.checkpoints.iter().rfind(|it| stream.continues(&it.position));
+        latest.map_or(LostWrites::Unknown, |it| LostWrites::Since(it.asked_at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::LostWrites::{Since, Unknown};
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn info(id: &str, offset: i64, parent: &str, second_offset: i64) -> String {
+        format!(
+            "role:master\r\nmaster_replid:{id}\r\nmaster_replid2:{parent}\r\n\
+             master_repl_offset:{offset}\r\nsecond_repl_offset:{second_offset}\r\n\
+             repl_backlog_active:1\r\n"
+        )
+    }
+
+    /// Stream `a` has grown by ten bytes a second.
+    fn lineage(start: Instant, seconds: u32) -> Lineage {
+        let mut lineage = Lineage::default();
+        for second in 0..seconds {
+            let reply = Replication::parse(&info("a", i64::from(10 * second), "0", -1));
+            assert_eq!(
+                lineage.on_connected("old", reply, start + second * SECOND),
+                None
+            );
+        }
+        lineage
+    }
+
+    #[test]
+    fn each_kind_of_server_has_its_verdict() {
+        let start = Instant::now();
+        let since = |second| Some(Since(start + second * SECOND));
+        for (info, at_same_address, at_new_address) in [
+            (info("a", 20, "0", -1), None, since(2)),
+            (info("b", 99, "a", 22), since(2), since(2)),
+            (info("b", 99, "a", 21), since(1), since(1)),
+            (info("b", 99, "a", 1), Some(Unknown), Some(Unknown)),
+            (info("c", 99, "skipped", 50), Some(Unknown), Some(Unknown)),
+            (info("restarted", 99, "0", -1), None, Some(Unknown)),
+            (String::new(), None, Some(Unknown)),
+        ] {
+            let connect = |address| {
+                let reply = Replication::parse(&info);
+                lineage(start, 3).on_connected(address, reply, start + 3 * SECOND)
+            };
+            assert_eq!(connect("old"), at_same_address, "{info}");
+            assert_eq!(connect("new"), at_new_address, "{info}");
+        }
+    }
+
+    #[test]
+    fn incomplete_reply_is_not_trusted() {
+        let info = info("b", 99, "a", 22);
+        let with = |old, new| Replication::parse(&info.replace(old, new));
+        for line in info.lines() {
+            assert_eq!(with(line, ""), Replication::Hidden, "{line}");
+        }
+        assert_eq!(with("22", "n/a"), Replication::Hidden);
+        assert_eq!(with("role:master", "role:slave"), Replication::Replica);
+        assert_eq!(with("active:1", "active:0"), Replication::Unreplicated);
+    }
+
+    #[test]
+    fn few_checkpoints_date_any_fork_within_half_its_age() {
+        let (start, seconds) = (Instant::now(), 10_000);
+        let (lineage, now) = (lineage(start, seconds), start + seconds * SECOND);
+        assert!(lineage.checkpoints.len() < 50);
+        for age in [2, 10, 100, 1000, 9000] {
+            let reply = info("b", i64::MAX, "a", i64::from(10 * (seconds - age) + 2));
+            let lost = lineage.clone().on_connected("new", Replication::parse(&reply), now);
+            let lost = lost.unwrap();
+            assert!(lost.includes(now - age * SECOND));
+            assert!(!lost.includes(now - (age + age / 2 + 1) * SECOND), "{age}");
+        }
+    }
+}
