@@ -43,6 +43,7 @@ mod lazy;
 mod logs;
 mod long_queue;
 mod lookups;
+mod lost_writes;
 mod many_names;
 mod network;
 mod processes;

@@ -13,6 +13,7 @@
 #![allow(dead_code, reason = "each test binary uses a subset of the fixtures")]
 
 pub mod cluster;
+pub mod failover;
 pub mod fence;
 pub mod frames;
 pub mod logs;

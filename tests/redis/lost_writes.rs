@@ -1,0 +1,203 @@
+//! After a failover, a writer repeats the invalidations that were lost, and no others.
+
+use futures_util::future::try_join_all;
+use lockwright::{Cache, Client};
+
+use crate::harness::{command, connect};
+use crate::support::failover::{Failover, Route};
+use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
+use crate::support::server::Server;
+use crate::support::time::eventually;
+use crate::{Result, SECOND};
+
+const OFFSET_QUERY: &str = "INFO replication";
+
+/// Enough for some to be on each shard.
+const KEYS: usize = 20;
+
+/// Makes the slow log record every command from now on.
+fn start_log(server: &Server) {
+    command(server, "CONFIG SET slowlog-log-slower-than 0");
+    command(server, "CONFIG SET slowlog-max-len 100000");
+    command(server, "SLOWLOG RESET");
+}
+
+fn logged(server: &Server, text: &str) -> usize {
+    let log = command(server, "SLOWLOG GET 100000");
+    let commands = log.items().iter().map(|entry| entry.items()[3].strings().join(" "));
+    commands.filter(|it| it.contains(text)).count()
+}
+
+/// The second check shows that the client has the reply to the first.
+async fn wait_for_checkpoint(server: &Server) {
+    let before = logged(server, OFFSET_QUERY);
+    eventually("two health checks", || {
+        logged(server, OFFSET_QUERY) >= before + 2
+    })
+    .await;
+}
+
+fn cache(client: &Client, name: &str) -> Cache<u32> {
+    client.cache(name, KEYS)
+}
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..KEYS).map(|key| key.to_string())
+}
+
+async fn write_all(cache: &Cache<u32>) -> Result {
+    for key in keys() {
+        cache.write(&key).call_to_completion(async |_| anyhow::Ok(())).await?;
+    }
+    Ok(())
+}
+
+/// Connects a client that wrote the cache `early` ten minutes ago.
+async fn aged_writer(url: String) -> Result<Client> {
+    let writer = connect(url).await;
+    write_all(&cache(&writer, "early")).await?;
+    tokio::time::pause();
+    tokio::time::advance(600 * SECOND).await;
+    tokio::time::resume();
+    Ok(writer)
+}
+
+async fn assert_only_lost_writes_are_repeated(route: Route) -> Result {
+    let mut servers = Failover::start(route).await;
+    let writer = aged_writer(servers.url()).await?;
+    let long = cache(&writer, "long");
+    let guards = try_join_all(keys().map(|key| long.write(&key).lock())).await?;
+    start_log(servers.old_primary());
+    wait_for_checkpoint(servers.old_primary()).await;
+
+    let reader = connect(servers.promote().await).await;
+    reader.inspect("*").await?; // connects to every shard
+    let values = cache(&reader, "lost");
+    for key in keys() {
+        values.get(&key, async { anyhow::Ok(1) }).await?;
+    }
+    try_join_all(guards.into_iter().map(|guard| guard.unlock())).await?;
+    write_all(&cache(&writer, "lost")).await?;
+    assert!(values.entry_count() > 0, "no write was lost");
+
+    start_log(servers.new_primary());
+    servers.finish();
+    // On a cluster, only a request makes the client look for a new primary at once.
+    write_all(&cache(&writer, "later")).await?;
+    eventually("the invalidations", || values.entry_count() == 0).await;
+    eventually("the long writes", || {
+        logged(servers.new_primary(), "{long:") > 0
+    })
+    .await;
+    assert_eq!(logged(servers.new_primary(), "{early:"), 0);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn only_lost_writes_are_repeated_with_sentinel() -> Result {
+    assert_only_lost_writes_are_repeated(Route::Sentinel).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn only_lost_writes_are_repeated_behind_a_proxy() -> Result {
+    assert_only_lost_writes_are_repeated(Route::Proxy).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn only_lost_writes_are_repeated_on_a_cluster() -> Result {
+    assert_only_lost_writes_are_repeated(Route::Cluster { shards: 2 }).await
+}
+
+/// With no primary left to ask, the client first connects to the new one as a seed.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn only_lost_writes_are_repeated_on_a_seed_node() -> Result {
+    assert_only_lost_writes_are_repeated(Route::Cluster { shards: 1 }).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn every_write_is_repeated_if_info_is_denied() -> Result {
+    let mut servers = Failover::start(Route::Sentinel).await;
+    for server in [servers.old_primary(), servers.new_primary()] {
+        command(server, "ACL SETUSER app on >secret ~* &* +@all -info");
+    }
+    let _writer = aged_writer(servers.url().replace("://", "://app:secret@")).await?;
+    servers.promote().await;
+    start_log(servers.new_primary());
+    servers.finish();
+    let is_repeated = |key| logged(servers.new_primary(), &format!("{{early:{key}}}")) > 0;
+    eventually("the repetition", || keys().all(is_repeated)).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn reconnect_and_empty_restart_repeat_nothing() -> Result {
+    let mut primary = start_primary();
+    let _replica = start_replica(&primary);
+    wait_for_replicas(&primary, 1).await;
+    let writer = connect(primary.url()).await;
+    write_all(&cache(&writer, "early")).await?;
+    for restarts in [false, true] {
+        if restarts {
+            // The client cannot run until the log has started, because this blocks its only thread.
+            primary.restart();
+            primary.connection().ok(&["WAIT", "1", "10000"]);
+        }
+        start_log(&primary);
+        command(&primary, "CLIENT KILL TYPE pubsub");
+        let guard = writer.lock("busy").await?;
+        wait_for_checkpoint(&primary).await;
+        guard.unlock().await?;
+        assert_eq!(logged(&primary, "{early:"), 0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn health_check_is_one_command_and_only_a_writer_asks_for_offsets() -> Result {
+    let servers = Failover::start(Route::Proxy).await;
+    let primary = servers.old_primary();
+    command(primary, "ACL SETUSER app on >secret ~* &* +@all");
+    let client = connect(primary.url().replace("://", "://app:secret@")).await;
+    let _guards = (client.lock("a").await?, client.rw_lock("b").read().await?);
+    let hellos = || primary.command_calls(&["hello"]);
+    let wait_for_hellos = async || {
+        let before = hellos();
+        eventually("two health checks", || hellos() >= before + 2).await;
+    };
+    start_log(primary);
+    wait_for_hellos().await;
+    assert_eq!(logged(primary, OFFSET_QUERY), 0);
+
+    write_all(&cache(&client, "rows")).await?;
+    let before = hellos();
+    wait_for_checkpoint(primary).await;
+    assert_eq!(hellos(), before);
+
+    command(primary, "ACL SETUSER app -info");
+    wait_for_hellos().await;
+    let denials = command(primary, "ACL LOG");
+    assert_eq!(denials.items()[0].items()[1].int(), 1, "{denials:?}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn health_check_of_a_writer_notices_a_demotion() -> Result {
+    let (server, other) = (Server::start(), Server::start());
+    let client = connect(server.url() + "?lease=10min").await;
+    let _guard = client.rw_lock("a").write().await?;
+    let connection = server.clients()[0]["id"].clone();
+    command(&server, &format!("REPLICAOF 127.0.0.1 {}", other.port()));
+    eventually("the reconnect", || {
+        server.clients().iter().all(|it| it["id"] != connection)
+    })
+    .await;
+    Ok(())
+}
