@@ -6,6 +6,7 @@ use super::sites::cluster::Cluster;
 use super::sites::mysql::MySql;
 #[cfg(feature = "postgres")]
 use super::sites::postgres::Postgres;
+use super::sites::proxy::Proxy;
 use super::sites::redlock::Redlock;
 use super::sites::sentinel::{Protection, Sentinel};
 #[cfg(any(feature = "mysql", feature = "postgres"))]
@@ -59,6 +60,12 @@ partition_test!(
     async |run: Run| run.once(Redlock::start().await, Shape::Isolated).await
 );
 
+partition_test!(
+    #[ignore = "needs root, nftables and Redis"]
+    caches_behind_a_proxy_recover_from_an_isolated_primary,
+    async |run: Run| run.once(Proxy::start().await, Shape::Isolated).await
+);
+
 nightly_test!(
     sentinel_with_every_replica_nightly,
     Sentinel::start(Protection::EveryReplica)
@@ -77,6 +84,7 @@ nightly_test!(
 );
 nightly_test!(cluster_with_replicas_nightly, Cluster::with_replicas());
 nightly_test!(cluster_unprotected_nightly, Cluster::unprotected());
+nightly_test!(proxy_nightly, Proxy::start());
 nightly_test!(redlock_nightly, Redlock::start());
 nightly_test!(
     #[cfg(feature = "postgres")]

@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod mysql;
 #[cfg(feature = "postgres")]
 pub mod postgres;
+pub mod proxy;
 mod redis;
 pub mod redlock;
 pub mod sentinel;
@@ -95,6 +96,15 @@ impl Timeline {
             // An election that was under way has ended after the heal.
             None => self.repaired,
         };
+        self.split_brain_until(reachable, limit)
+    }
+
+    /// The same, if clients can reach the new primary from that time on.
+    fn split_brain_until(
+        &self,
+        reachable: Timestamp,
+        limit: Option<Duration>,
+    ) -> Option<SplitBrain> {
         let (start, moved) = (self.began - REPLICATION_LAG, reachable + REACTION);
         self.has_new_primary.then(|| SplitBrain {
             grants: start..limit.map_or(moved, |limit| moved.min(self.cut + limit)),
