@@ -1,4 +1,4 @@
-// The probes of waiting calls, beside a release that knows only those of lookups. Included by
+// The probes of waiting calls, beside a release that may know only those of lookups. Included by
 // `rolling_upgrade.rs`, which defines `released`.
 
 use std::time::Duration;

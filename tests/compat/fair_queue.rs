@@ -1,6 +1,5 @@
-// Both builds share a fair queue through outages, while a fleet is upgraded and rolled back. Only the
-// current build's waiters return to their positions. Included by `rolling_upgrade.rs`, which defines
-// `released`.
+// Both builds share a fair queue through outages, while a fleet is upgraded and rolled back. Included
+// by `rolling_upgrade.rs`, which defines `released` and `BUILDS_THAT_REJOIN`.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
@@ -169,7 +168,7 @@ impl Fleet {
     }
 
     /// The operator passes any waiters that are still queued, and holds the lock until all are back.
-    /// So the order does not depend on how fast they return. Released waiters join at the tail,
+    /// So the order does not depend on how fast they return. Waiters of 0.1.8 join at the tail,
     /// so this sequence leaves their numbers out of order among the others.
     async fn reconnect_out_of_order(&self) -> Result<()> {
         let _guard = self.operator.acquire().await?;
@@ -181,18 +180,18 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until every job has succeeded, and returns the order of the current build's.
+    /// Waits until every job has succeeded, and returns the order of those that can rejoin.
     async fn drain(&mut self) -> Result<Vec<usize>> {
         try_join_steadily(self.jobs.drain(..).map(async |job| job.await?)).await?;
         let mut order = std::mem::take(&mut *self.resource.order.lock().unwrap());
         ensure!(order.len() == RUNNERS * JOBS_PER_RUNNER, "ran {order:?}");
-        order.retain(|job| self.runners[job % RUNNERS].build == Current);
+        order.retain(|job| BUILDS_THAT_REJOIN.contains(&self.runners[job % RUNNERS].build));
         Ok(order)
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn evicted_waiters_of_the_current_build_keep_their_order() -> Result<()> {
+async fn evicted_waiters_that_rejoin_keep_their_order() -> Result<()> {
     let mut fleet = Fleet::start().await?;
     for builds in STAGES {
         fleet.deploy(builds).await?;
@@ -205,7 +204,7 @@ async fn evicted_waiters_of_the_current_build_keep_their_order() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_of_the_current_build_keep_their_order_through_data_loss() -> Result<()> {
+async fn waiters_that_rejoin_keep_their_order_through_data_loss() -> Result<()> {
     let mut fleet = Fleet::start().await?;
     for builds in STAGES {
         fleet.deploy(builds).await?;

@@ -372,25 +372,67 @@ mod with_0_1_7 {
     }
 }
 
+/// Tests receipts, and that probes raise no false alarm.
+macro_rules! added_in_0_1_8 {
+    ($release:ident) => {
+        mod cycles {
+            use $release as released;
+            include!("cycles.rs");
+            on_backends!(redis, postgres, mysql, etcd, zookeeper);
+        }
+
+        mod lost_replies {
+            both_directions!(receipts, $release, "lost_replies.rs");
+            use receipts::run;
+            on_backends!(redis);
+        }
+    };
+}
+
+#[cfg(feature = "older-releases")]
 mod with_0_1_8 {
     features_of_0_1_5!(v0_1_8);
     added_in_0_1_6!(v0_1_8);
     added_in_0_1_7!(v0_1_8);
-
-    mod cycles {
-        use v0_1_8 as released;
-        include!("cycles.rs");
-        on_backends!(redis, postgres, mysql, etcd, zookeeper);
-    }
-
-    mod lost_replies {
-        both_directions!(receipts, v0_1_8, "lost_replies.rs");
-        use receipts::run;
-        on_backends!(redis);
-    }
+    added_in_0_1_8!(v0_1_8);
 
     mod fair_queue {
         use v0_1_8 as released;
+        const BUILDS_THAT_REJOIN: &[Build] = &[Current];
         include!("fair_queue.rs");
+    }
+}
+
+mod with_0_1_9 {
+    features_of_0_1_5!(v0_1_9);
+    added_in_0_1_6!(v0_1_9);
+    added_in_0_1_7!(v0_1_9);
+    added_in_0_1_8!(v0_1_9);
+
+    mod fair_queue {
+        use v0_1_9 as released;
+        const BUILDS_THAT_REJOIN: &[Build] = &[Released, Current];
+        include!("fair_queue.rs");
+    }
+
+    mod shared_cycle {
+        use v0_1_9 as released;
+        include!("shared_cycle.rs");
+        on_backends!(redis, postgres, mysql);
+    }
+
+    mod failover_of_a_released_writer {
+        use {lockwright as reading_build, v0_1_9 as writing_build};
+        include!("failovers.rs");
+    }
+
+    mod failover_of_a_current_writer {
+        use {lockwright as writing_build, v0_1_9 as reading_build};
+        include!("failovers.rs");
+
+        #[tokio::test]
+        async fn proxy() -> anyhow::Result<()> {
+            run(Route::Proxy).await
+        }
     }
 }

@@ -31,6 +31,8 @@ mod v0_1_6;
 mod v0_1_7;
 #[cfg(feature = "driver")]
 mod v0_1_8;
+#[cfg(feature = "driver")]
+mod v0_1_9;
 mod value_types;
 
 use std::collections::HashSet;

@@ -1,0 +1,42 @@
+// One build writes on a deposed primary, while the other caches on the new one. Included by
+// `rolling_upgrade.rs`, which defines `writing_build` and `reading_build`.
+
+use crate::support::failover::{Failover, Route};
+use crate::support::time::eventually;
+
+async fn run(route: Route) -> anyhow::Result<()> {
+    let mut servers = Failover::start(route).await;
+    let writer = writing_build::Client::connect(servers.url()).await?;
+    let keys = Vec::from_iter((0..20).map(|key| key.to_string()));
+    let write_all = async |name| {
+        for key in &keys {
+            writer.cache::<u32>(name, 1).write(key).await?.unlock().await?;
+        }
+        anyhow::Ok(())
+    };
+    write_all("rows").await?;
+
+    let reader = reading_build::Client::connect(servers.promote().await).await?;
+    reader.inspect("*").await?; // connects to every shard
+    let values = reader.cache("rows", keys.len());
+    for key in &keys {
+        values.get(key, async { anyhow::Ok(1) }).await?;
+    }
+    write_all("rows").await?;
+    assert!(values.entry_count() > 0, "no write was lost");
+
+    servers.finish();
+    write_all("other").await?;
+    eventually("the invalidations", || values.entry_count() == 0).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn sentinel() -> anyhow::Result<()> {
+    run(Route::Sentinel).await
+}
+
+#[tokio::test]
+async fn cluster() -> anyhow::Result<()> {
+    run(Route::Cluster { shards: 2 }).await
+}
