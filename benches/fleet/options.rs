@@ -16,7 +16,7 @@ Usage: cargo bench --bench fleet -- [OPTIONS]
   --deployment NAME   redis, sentinel, cluster, or postgres with that feature [redis]
   --clients N         [50]
   --entries N         Keys that every client caches [2000]
-  --written N         Keys that every client has written before, and repeats after a failover [0]
+  --written N         Keys that every client has written before the first event [0]
   --events A,B,..     Of steady, hot-keys, kills, reconnect, stall, restart, failover, deploy, clear,
                       refill, fill and wipe [all that the deployment supports]
   --limit TIME        The longest wait for a recovery [60s]
