@@ -23,6 +23,7 @@ use crate::error::LockError;
 use crate::protocol::volume::CoveredHold;
 use crate::protocol::{Kind, LockInfo, LostWrites, TicketId, TicketTags, generation};
 use crate::sync::MutexExt;
+use crate::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use crate::telemetry;
 
 const MAX_CONCURRENT_WRITES: usize = 256;
@@ -30,14 +31,21 @@ const MAX_CONCURRENT_WRITES: usize = 256;
 #[derive(Default)]
 pub struct RecentWrites {
     history: Mutex<WriteHistory>,
-    /// Oldest first. Only the last can still be running.
+    /// Oldest first. Only the last can be unfinished.
     repetitions: Mutex<Vec<Repetition>>,
 }
 
 struct Repetition {
     covers: LostWrites,
+    /// Stays empty after a failure, so that the next repetition tries again.
     ended_at: Arc<OnceLock<Instant>>,
     task: AbortHandle,
+}
+
+/// What the steps of one repetition share.
+struct Run {
+    session: Weak<Session>,
+    has_failed: AtomicBool,
 }
 
 impl RecentWrites {
@@ -59,13 +67,19 @@ impl RecentWrites {
             lost = lost.union(earlier.covers);
         }
         let Targets { locks, stems } = self.history.lock_unpoisoned().targets(lost);
-        let (weak, ended_at) = (Arc::downgrade(session), Arc::new(OnceLock::new()));
+        let ended_at = Arc::new(OnceLock::new());
+        let run = Run {
+            session: Arc::downgrade(session),
+            has_failed: AtomicBool::new(false),
+        };
         repetitions.push(Repetition {
             covers: lost,
             ended_at: ended_at.clone(),
             task: session.tasks.spawn(async move {
-                tokio::join!(repeat_all(&weak, locks), repeat_stems(&weak, &stems));
-                ended_at.get_or_init(Instant::now);
+                tokio::join!(repeat_all(&run, locks), repeat_stems(&run, &stems));
+                if !run.has_failed.load(Relaxed) {
+                    ended_at.get_or_init(Instant::now);
+                }
             }),
         });
     }
@@ -77,19 +91,26 @@ impl Repetition {
     }
 }
 
+impl Run {
+    fn give_up(&self, lock: &str) {
+        self.has_failed.store(true, Relaxed);
+        telemetry::invalidation_not_repeated(lock);
+    }
+}
+
 /// Invalidates the values that may have had a dropped name.
-async fn repeat_stems(weak: &Weak<Session>, dropped: &Stems) {
+async fn repeat_stems(run: &Run, dropped: &Stems) {
     if dropped.is_empty() {
         return;
     }
     // One write clears a keyed cache, which leaves little for the second listing.
-    repeat_listed(weak, &format!("{}*", generation::PREFIX), |lock| {
+    repeat_listed(run, &format!("{}*", generation::PREFIX), |lock| {
         let cache = lock.name.strip_prefix(generation::PREFIX).and_then(|it| it.split_once(':'));
         cache.is_some_and(|(_index, cache)| dropped.includes(cache))
     })
     .await;
     // A `Cached` has no generation. The keys that have been loaded again by now are fresh.
-    repeat_listed(weak, "*", |lock| {
+    repeat_listed(run, "*", |lock| {
         dropped.includes(&lock.name)
             && !lock.name.starts_with(generation::PREFIX)
             && lock.holders.iter().any(|it| may_be_single_value(&lock.name, &it.ticket))
@@ -105,40 +126,40 @@ fn may_be_single_value(lock: &str, ticket: &str) -> bool {
     }
 }
 
-async fn repeat_listed(weak: &Weak<Session>, pattern: &str, filter: impl Fn(&LockInfo) -> bool) {
+async fn repeat_listed(run: &Run, pattern: &str, filter: impl Fn(&LockInfo) -> bool) {
     let locks = loop {
-        let Some(session) = weak.upgrade() else {
+        let Some(session) = run.session.upgrade() else {
             return;
         };
         match session.with_retry(|backend| backend.inspect(pattern)).await.map_err(Into::into) {
             Ok(locks) => break locks,
             Err(LockError::Unavailable(_)) => sleep(RETRY_DELAY).await,
             Err(LockError::Closed) => return,
-            Err(_) => return telemetry::invalidation_not_repeated(pattern),
+            Err(_) => return run.give_up(pattern),
         }
     };
     let names = locks.into_iter().filter(filter).map(|lock| Arc::from(lock.name));
-    repeat_all(weak, Vec::from_iter(names)).await;
+    repeat_all(run, Vec::from_iter(names)).await;
 }
 
 /// Works in passes, so that a shard that is down does not hold up the names on the others.
-async fn repeat_all(weak: &Weak<Session>, mut locks: Vec<Arc<str>>) {
+async fn repeat_all(run: &Run, mut locks: Vec<Arc<str>>) {
     while !locks.is_empty() {
-        let attempts = stream::iter(locks).map(|lock| repeat(weak.upgrade(), lock));
+        let attempts = stream::iter(locks).map(|lock| repeat(run, lock));
         let remaining = attempts.buffer_unordered(MAX_CONCURRENT_WRITES);
         locks = remaining.filter_map(std::future::ready).collect().await;
     }
 }
 
 /// Returns the lock if the backend is unavailable.
-async fn repeat(session: Option<Arc<Session>>, lock: Arc<str>) -> Option<Arc<str>> {
-    match invalidate(&session?, &lock).await {
+async fn repeat(run: &Run, lock: Arc<str>) -> Option<Arc<str>> {
+    match invalidate(&run.session.upgrade()?, &lock).await {
         Ok(true) | Err(LockError::Closed) => {}
         Err(LockError::Unavailable(_)) => {
             sleep(RETRY_DELAY).await;
             return Some(lock);
         }
-        Ok(false) | Err(_) => telemetry::invalidation_not_repeated(&lock),
+        Ok(false) | Err(_) => run.give_up(&lock),
     }
     None
 }
