@@ -4,7 +4,10 @@ use futures_util::future::try_join_all;
 use lockwright::{Cache, Client};
 
 use crate::harness::{command, connect};
+use crate::support::cluster::Cluster;
 use crate::support::failover::{Failover, Route};
+use crate::support::logs;
+use crate::support::proxy::Proxy;
 use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
 use crate::support::time::eventually;
@@ -35,6 +38,12 @@ async fn wait_for_checkpoint(server: &Server) {
         logged(server, OFFSET_QUERY) >= before + 2
     })
     .await;
+}
+
+async fn promote(replica: &Server) {
+    let is_linked = || command(replica, OFFSET_QUERY).text().contains("master_link_status:up");
+    eventually("the replication link", is_linked).await;
+    command(replica, "REPLICAOF NO ONE");
 }
 
 fn cache(client: &Client, name: &str) -> Cache<u32> {
@@ -89,6 +98,9 @@ async fn assert_only_lost_writes_are_repeated(route: Route) -> Result {
         logged(servers.new_primary(), "{long:") > 0
     })
     .await;
+    // Older writes would follow those.
+    let _busy = writer.lock("busy").await?;
+    wait_for_checkpoint(servers.new_primary()).await;
     assert_eq!(logged(servers.new_primary(), "{early:"), 0);
     Ok(())
 }
@@ -136,6 +148,73 @@ async fn every_write_is_repeated_if_info_is_denied() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn every_write_is_repeated_if_a_shard_is_removed() -> Result {
+    let cluster = Cluster::start(1, 1).await;
+    let slot = cluster.slot_of("a");
+    cluster.move_slot(slot, 0, 1);
+    let writer = aged_writer(cluster.url()).await?;
+    start_log(&cluster.nodes[0]);
+    cluster.move_slot(slot, 1, 0);
+    let _guard = writer.lock("a").await?;
+    eventually("the repetition", || {
+        logged(&cluster.nodes[0], "{early:") >= KEYS
+    })
+    .await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn first_write_is_repeated_if_the_client_is_older_than_the_replica() -> Result {
+    let old = start_primary();
+    let proxy = Proxy::to(old.port());
+    let writer = connect(proxy.url()).await;
+    let new = start_replica(&old);
+    promote(&new).await;
+    start_log(&old);
+    cache(&writer, "lost").write("a").await?.unlock().await?;
+    eventually("a health check", || logged(&old, OFFSET_QUERY) > 0).await;
+    writer.ping().await?;
+
+    start_log(&new);
+    proxy.redirect_after(0, new.port());
+    proxy.disconnect();
+    eventually("the repetition", || logged(&new, "{lost:a}") > 0).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn failed_repetition_is_tried_again_after_the_next_failover() -> Result {
+    let (servers, _logs) = (Failover::start(Route::Proxy).await, logs::collect());
+    let (proxy, second) = (
+        Proxy::to(servers.old_primary().port()),
+        servers.new_primary(),
+    );
+    let writer = connect(proxy.url() + "?name=app").await;
+    let _busy = writer.lock("app-busy").await?;
+    servers.promote().await;
+    cache(&writer, "lost").write("a").await?.unlock().await?;
+    command(second, "ACL SETUSER default resetkeys ~lockwright:{app-*");
+    start_log(second);
+    proxy.redirect_after(0, second.port());
+    proxy.disconnect();
+    let has_failed = || logs::thread_lines().iter().any(|it| it.contains("could not repeat"));
+    eventually("the failure", has_failed).await;
+    wait_for_checkpoint(second).await;
+
+    writer.lock("app-later").await?.unlock().await?;
+    let third = start_replica(second);
+    promote(&third).await;
+    start_log(&third);
+    proxy.redirect_after(0, third.port());
+    proxy.disconnect();
+    eventually("the repetition", || logged(&third, "{lost:a}") > 0).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn reconnect_and_empty_restart_repeat_nothing() -> Result {
     let mut primary = start_primary();
     let _replica = start_replica(&primary);
@@ -164,7 +243,10 @@ async fn health_check_is_one_command_and_only_a_writer_asks_for_offsets() -> Res
     let servers = Failover::start(Route::Proxy).await;
     let primary = servers.old_primary();
     command(primary, "ACL SETUSER app on >secret ~* &* +@all");
-    let client = connect(primary.url().replace("://", "://app:secret@")).await;
+    let proxy = Proxy::to(primary.port());
+    let client = connect(proxy.url().replace("://", "://app:secret@")).await;
+    // A stall of the machine can cause a handshake, which has both commands.
+    let allowance = || 3 * (proxy.connections() as u64 - 1);
     let _guards = (client.lock("a").await?, client.rw_lock("b").read().await?);
     let hellos = || primary.command_calls(&["hello"]);
     let wait_for_hellos = async || {
@@ -173,17 +255,18 @@ async fn health_check_is_one_command_and_only_a_writer_asks_for_offsets() -> Res
     };
     start_log(primary);
     wait_for_hellos().await;
-    assert_eq!(logged(primary, OFFSET_QUERY), 0);
+    assert!(logged(primary, OFFSET_QUERY) as u64 <= allowance());
 
     write_all(&cache(&client, "rows")).await?;
     let before = hellos();
     wait_for_checkpoint(primary).await;
-    assert_eq!(hellos(), before);
+    assert!(hellos() <= before + allowance());
 
     command(primary, "ACL SETUSER app -info");
     wait_for_hellos().await;
     let denials = command(primary, "ACL LOG");
-    assert_eq!(denials.items()[0].items()[1].int(), 1, "{denials:?}");
+    let count = denials.items()[0].items()[1].int() as u64;
+    assert!(count <= 1 + allowance(), "{denials:?}");
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
@@ -80,7 +81,8 @@ pub async fn establish(
         // The lock script uses this only under contention. Detect a missing permission now.
         connection.send(&["PUBSUB", "NUMSUB"]),
         connection.send(&["INFO", "memory"]),
-        connection.send(INFO_REPLICATION),
+        // An auxiliary connection has no channel, and reports no failover.
+        OptionFuture::from(channel.map(|_| connection.send(INFO_REPLICATION))),
     );
     let hello = hello?;
     check_server(config, &hello)?;
@@ -105,6 +107,7 @@ pub async fn establish(
         }
     }
 
+    let replication = replication.and_then(Result::ok).unwrap_or_default().concat();
     let memory = memory.unwrap_or_default().concat();
     Ok(Established {
         connection,
@@ -112,7 +115,7 @@ pub async fn establish(
         is_subscription_pending,
         has_shard_channels: !is_older_than(&hello, SHARD_CHANNELS_VERSION),
         eviction_policy: info_field(&memory, "maxmemory_policy").map(str::to_owned),
-        replication: Replication::parse(&replication.unwrap_or_default().concat()),
+        replication: Replication::parse(&replication),
     })
 }
 

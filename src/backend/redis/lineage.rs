@@ -60,6 +60,8 @@ pub struct Lineage {
     address: Option<String>,
     /// Oldest first.
     checkpoints: Vec<Checkpoint>,
+    /// The server had no stream at the handshake, and has not been asked since. That can be days ago.
+    may_have_gained_replica: bool,
 }
 
 impl Replication {
@@ -109,6 +111,7 @@ impl Lineage {
         asked_at: Instant,
     ) -> Option<LostWrites> {
         let has_moved = self.address.replace(address.to_owned()).is_some_and(|it| it != address);
+        self.may_have_gained_replica = replication == Replication::Unreplicated;
         let Replication::Primary(stream) = replication else {
             return has_moved.then_some(LostWrites::Unknown);
         };
@@ -117,8 +120,35 @@ impl Lineage {
         lost
     }
 
+    /// Records a health check. A connection can outlast a failover, behind a proxy that keeps it open
+    /// or if its server is demoted and promoted again.
+    pub fn on_checked(
+        &mut self,
+        replication: Replication,
+        asked_at: Instant,
+    ) -> Option<LostWrites> {
+        self.may_have_gained_replica = false;
+        let Replication::Primary(stream) = replication else {
+            return None;
+        };
+        // Each stream counts once, in case a sharding proxy asks a different server each time.
+        let is_new = !self.checkpoints.is_empty() && !self.knows(&stream);
+        let lost = (is_new && stream.fork.is_some()).then(|| self.lost_on(&stream));
+        self.add_checkpoint(stream, asked_at);
+        lost
+    }
+
+    pub fn may_be_replicated(&self) -> bool {
+        self.may_have_gained_replica || !self.checkpoints.is_empty()
+    }
+
+    /// Returns whether a writer should check at once, to settle [`Self::may_be_replicated`].
+    pub fn needs_check(&self) -> bool {
+        self.may_have_gained_replica
+    }
+
     /// Also thins out the older checkpoints, to gaps of at most half their age.
-    pub fn add_checkpoint(&mut self, stream: Stream, asked_at: Instant) {
+    fn add_checkpoint(&mut self, stream: Stream, asked_at: Instant) {
         let position = stream.end;
         self.checkpoints.push(Checkpoint { asked_at, position });
         let is_dense = |three: &[Checkpoint]| {
@@ -130,15 +160,16 @@ impl Lineage {
         }
     }
 
-    pub fn has_seen_replication(&self) -> bool {
-        !self.checkpoints.is_empty()
+    fn knows(&self, stream: &Stream) -> bool {
+        self.checkpoints.iter().any(|it| it.position.stream_id == stream.end.stream_id)
     }
 
     /// A new stream without a parent is no branch: its server has restarted, or gained a replica.
     fn is_another_branch(&self, stream: &Stream) -> bool {
-        let is_on_it = |it: &Checkpoint| it.position.stream_id == stream.end.stream_id;
-        self.checkpoints.last().is_some_and(|latest| !is_on_it(latest))
-            && (stream.fork.is_some() || self.checkpoints.iter().any(is_on_it))
+        self.checkpoints
+            .last()
+            .is_some_and(|it| it.position.stream_id != stream.end.stream_id)
+            && (stream.fork.is_some() || self.knows(stream))
     }
 
     fn lost_on(&self, stream: &Stream) -> LostWrites {
@@ -197,6 +228,19 @@ mod tests {
             assert_eq!(connect("old"), at_same_address, "{info}");
             assert_eq!(connect("new"), at_new_address, "{info}");
         }
+    }
+
+    #[test]
+    fn health_check_reports_each_new_fork_once() {
+        let start = Instant::now();
+        let mut lineage = lineage(start, 3);
+        let verdicts = [
+            info("b", 99, "a", 21),
+            info("a", 30, "0", -1),
+            info("b", 99, "a", 21),
+        ]
+        .map(|info| lineage.on_checked(Replication::parse(&info), start + 3 * SECOND));
+        assert_eq!(verdicts, [Some(Since(start + SECOND)), None, None]);
     }
 
     #[test]

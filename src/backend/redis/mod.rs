@@ -343,11 +343,18 @@ impl Backend for RedisBackend {
 
     fn track_replication(&self) {
         self.config.has_written.store(true, Relaxed);
+        if let Router::Single(connection) = &*self.router
+            && connection.lineage().needs_check()
+        {
+            connection.probe();
+        }
     }
 
     fn reports_lost_writes(&self) -> bool {
         match (&self.config.discovery, &*self.router) {
-            (Discovery::Direct, Router::Single(connection)) => connection.has_seen_replication(),
+            (Discovery::Direct, Router::Single(connection)) => {
+                connection.lineage().may_be_replicated()
+            }
             _ => true,
         }
     }

@@ -162,11 +162,9 @@ impl Backend for Link {
 
     fn probe(&self) {
         let mut state = self.state();
-        if state.has_written
-            && state.backend.accepts_requests()
-            && let Replication::Primary(stream) = self.ask(&state.primary)
-        {
-            state.lineage.add_checkpoint(stream, Instant::now());
+        if state.has_written && state.backend.accepts_requests() {
+            let replication = self.ask(&state.primary);
+            assert_eq!(state.lineage.on_checked(replication, Instant::now()), None);
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::Instant;
 
-use super::Socket;
+use super::{ConnectionEvent, Socket};
 use crate::backend::redis::handshake::{self, HELLO};
 use crate::backend::redis::lineage::{INFO_REPLICATION, Lineage, Replication};
 use crate::protocol::BackendError;
@@ -36,16 +36,31 @@ impl HealthCheck<'_> {
             && config.has_written.load(Relaxed)
         {
             let asked_at = Instant::now();
-            match raw.send(INFO_REPLICATION).await.map(|it| Replication::parse(&it.concat())) {
-                Ok(Replication::Primary(stream)) => {
-                    lineage.lock_unpoisoned().add_checkpoint(stream, asked_at);
-                    return Health::Good;
-                }
-                Ok(Replication::Unreplicated) => return Health::Good,
-                Ok(Replication::Hidden) | Err(BackendError::Permanent(_)) => self.lineage = None,
-                Ok(Replication::Replica) | Err(BackendError::Transient(_)) => {}
+            let replication = match raw.send(INFO_REPLICATION).await {
+                Ok(info) => Replication::parse(&info.concat()),
+                Err(BackendError::Permanent(_)) => Replication::Hidden,
+                Err(BackendError::Transient(_)) => return self.hello().await,
+            };
+            if replication == Replication::Hidden {
+                self.lineage = None;
+            }
+            let is_primary = matches!(
+                replication,
+                Replication::Primary(_) | Replication::Unreplicated
+            );
+            let lost = lineage.lock_unpoisoned().on_checked(replication, asked_at);
+            if let Some(lost) = lost {
+                (self.socket.listener)(ConnectionEvent::PrimaryChanged(lost));
+            }
+            if is_primary {
+                return Health::Good;
             }
         }
+        self.hello().await
+    }
+
+    async fn hello(&self) -> Health {
+        let Socket { raw, config, .. } = self.socket;
         match raw.send(HELLO).await.map(|hello| handshake::check_server(config, &hello)) {
             Ok(Ok(())) => Health::Good,
             Ok(Err(error)) => Health::Unsuitable(error),

@@ -8,7 +8,7 @@ mod supervisor;
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -126,7 +126,7 @@ impl Connection {
         listener: Listener,
     ) -> Self {
         // A copy, because requests in flight can keep this connection and its health checks alive.
-        let lineage = self.lineage.lock_unpoisoned().clone();
+        let lineage = self.lineage().clone();
         Self::start(config, Some(channel), listener, lineage)
     }
 
@@ -300,8 +300,8 @@ impl Connection {
         }
     }
 
-    pub fn has_seen_replication(&self) -> bool {
-        self.lineage.lock_unpoisoned().has_seen_replication()
+    pub fn lineage(&self) -> MutexGuard<'_, Lineage> {
+        self.lineage.lock_unpoisoned()
     }
 
     /// Triggers a health check.
