@@ -4,6 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
+/// Returns whether a server can refuse this command for lack of memory.
+pub fn allocates(command: &str) -> bool {
+    matches!(command, "HSET" | "LINSERT" | "RPUSH")
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Database {
     /// The server time, in microseconds since the Unix epoch.
@@ -131,7 +136,7 @@ impl Database {
 
     fn execute_on_key(&mut self, args: &[&str]) -> Result<Reply, &'static str> {
         let (name, key) = (args[0], args[1]);
-        let allocates = matches!(name, "HSET" | "LINSERT" | "RPUSH");
+        let allocates = allocates(name);
         if self.is_full && allocates && !self.script_has_written {
             return Err(OUT_OF_MEMORY);
         }

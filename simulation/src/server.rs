@@ -73,16 +73,21 @@ impl Server {
 
 fn create_interpreter() -> mlua::Result<Lua> {
     let lua = Lua::new();
-    let call = lua.create_function(|lua, command: Variadic<Value>| {
-        let mut db = lua.app_data_mut::<Database>().expect("a script is running");
-        db.execute(command.iter().map(stringify).collect())
-            .map_err(mlua::Error::runtime)
+    let call =
+        lua.create_function(|lua, command| execute(lua, command).map_err(mlua::Error::runtime))?;
+    let pcall = lua.create_function(|lua, command| match execute(lua, command) {
+        Ok(reply) => reply.into_lua(lua),
+        Err(error) => lua.create_table_from([("err", error)]).map(Value::Table),
     })?;
-    // Only the inspect script uses `pcall`, for keys of another type. The model has none.
-    let redis = lua.create_table_from([("call", call.clone()), ("pcall", call)])?;
+    let redis = lua.create_table_from([("call", call), ("pcall", pcall)])?;
     lua.globals().set("redis", redis)?;
     lua.load(FORBID_GLOBALS).exec()?;
     Ok(lua)
+}
+
+fn execute(lua: &Lua, command: Variadic<Value>) -> Result<Reply, &'static str> {
+    let mut db = lua.app_data_mut::<Database>().expect("a script is running");
+    db.execute(command.iter().map(stringify).collect())
 }
 
 fn stringify(value: &Value) -> String {

@@ -8,7 +8,7 @@ use simulation::{LOCK_SCRIPT, mutate_script, seeds};
 use crate::workload::{self, Call, canonical};
 
 /// Returns calls that can be batched, alternating at random between two locks at a time.
-fn requests(seed: u64) -> Vec<Call> {
+pub fn requests(seed: u64) -> Vec<Call> {
     let mut rng = Rng::with_seed(seed);
     let mut calls = workload::with_receipts(seed);
     calls.retain(|call| call.argv[0] != "all");
@@ -45,7 +45,7 @@ fn by_lock(mut messages: Vec<Message>) -> Vec<Message> {
     canonical(&messages)
 }
 
-fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_script: &str) {
+pub fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_script: &str) {
     println!("LOCKWRIGHT_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
     let (mut batched, mut reference) = (Server::default(), Server::default());
@@ -58,6 +58,7 @@ fn compare(seed: u64, mut calls: &mut [Call], batch_script: &str, reference_scri
         let (mut replies, mut messages) = (Vec::new(), Vec::new());
         for request in requests {
             request.now_us = batch.now_us;
+            request.absent = batch.absent;
             replies.extend(request.run(&mut reference, reference_script));
             messages.append(&mut reference.db.published);
         }
@@ -96,6 +97,7 @@ fn lone(operation: &str, number: usize, terms: &str) -> Call {
     Call {
         now_us: simulation::START_TIME_US,
         is_full: false,
+        absent: None,
         keys: vec![format!("ns:{{{number}}}"), format!("ns:{{{number}}}:queue")],
         argv: [operation, &format!("a:{number}"), terms, "0"].map(str::to_owned).into(),
     }
@@ -196,6 +198,7 @@ fn batch_scans_the_holders_and_the_queue_once() {
     let acquire = |number| Call {
         now_us: simulation::START_TIME_US,
         is_full: false,
+        absent: None,
         keys: vec!["ns:{a}".to_owned(), "ns:{a}:queue".to_owned()],
         argv: ["acquire", &format!("a:{number}"), "1 100 8000 ", "0"]
             .map(str::to_owned)

@@ -17,6 +17,7 @@ impl Lock {
         let call = Call {
             now_us: START_TIME_US,
             is_full: false,
+            absent: None,
             keys: vec!["ns:{a}".to_owned(), "ns:{a}:queue".to_owned()],
             argv: [operation, &format!("a:{number}"), terms, "0"].map(str::to_owned).into(),
         };

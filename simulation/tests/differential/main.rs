@@ -1,8 +1,10 @@
 //! Sends the same random script calls to two implementations and compares the results.
 
 mod batches;
+mod coverage;
 mod crowds;
 mod expiry;
+mod fairness;
 mod partial_writes;
 mod readers;
 mod real_redis;

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use simulation::database::Database;
+use simulation::database::{Database, allocates};
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
+use crate::coverage::Coverage;
+use crate::fairness::Fairness;
 use crate::workload::{self, Call};
 
-fn calls(seed: u64, script: &str) -> Vec<Call> {
-    println!("LOCKWRIGHT_SEED={seed}");
+fn calls(seed: u64, script: &str, fairness: Fairness) -> Vec<Call> {
     let mut calls = workload::with_receipts(seed);
     workload::add_transfers_and_resizes(seed, &mut calls);
     for call in &mut calls {
@@ -20,7 +21,7 @@ fn calls(seed: u64, script: &str) -> Vec<Call> {
             call.keys.truncate(2);
         }
     }
-    calls
+    fairness.apply(seed, calls)
 }
 
 /// The tickets of a call's first lock.
@@ -50,9 +51,10 @@ impl Tickets {
 }
 
 /// Runs each call with memory for none of its allocations, for one, and so on.
-pub fn refuse_each_allocation(seed: u64, script: &str) {
+pub fn refuse_each_allocation(seed: u64, script: &str, fairness: Fairness) {
     let (mut server, mut failing) = (Server::default(), Server::default());
-    for call in calls(seed, script) {
+    let mut coverage = Coverage::default();
+    for call in calls(seed, script, fairness) {
         let mut start = server.db.keys.clone();
         start.retain(|key, _| call.keys.contains(key));
         let mut before = Tickets::of(&call, &server.db);
@@ -61,11 +63,12 @@ pub fn refuse_each_allocation(seed: u64, script: &str) {
             before.holding.remove(&call.argv[1]);
         }
         let reply = call.run(&mut server, script);
+        coverage.record(&reply, &server);
         let after = Tickets::of(&call, &server.db);
         let is_move = matches!(&*call.argv[0], "keep" | "transfer") && reply != ["gone"];
 
-        let allocates = |command: &&Vec<String>| matches!(&*command[0], "HSET" | "RPUSH");
-        for allowed in 0..server.db.commands.iter().filter(allocates).count() {
+        let allocations = server.db.commands.iter().filter(|it| allocates(&it[0])).count();
+        for allowed in 0..allocations {
             (failing.db.keys, failing.db.allocations_left) = (start.clone(), Some(allowed));
             call.run(&mut failing, script);
             let left = Tickets::of(&call, &failing.db);
@@ -82,32 +85,47 @@ pub fn refuse_each_allocation(seed: u64, script: &str) {
             }
         }
     }
+    coverage.assert_matches(fairness);
 }
 
-/// Only a new waiter may need a queue that the call has emptied. By then, the handoff is complete.
-pub fn check_emptied_keys(seed: u64, script: &str) {
+/// Only a new waiter may need a queue that the call has emptied. By then, the handoff is complete,
+/// except that a returning waiter, which is now alone, may still receive a lease of its own.
+pub fn check_emptied_keys(seed: u64, script: &str, fairness: Fairness) {
     let mut server = Server::default();
-    for call in calls(seed, script) {
-        call.run(&mut server, script);
+    let mut coverage = Coverage::default();
+    for call in calls(seed, script, fairness) {
+        coverage.record(&call.run(&mut server, script), &server);
         for command in &server.db.commands_on_emptied_keys {
             assert_eq!(command[0], "RPUSH", "an emptied key is used: {call:?}");
             let mut later = server.db.commands.iter().skip_while(|it| *it != command).skip(1);
-            let is_grant = |it: &Vec<String>| it[0] == "HSET" || it[2].starts_with("granted");
-            assert!(!later.any(is_grant), "{:?}", server.db.commands);
+            let is_grant = |it: &Vec<String>| {
+                it[0] == "HSET" || it.get(2).is_some_and(|it| it.starts_with("granted"))
+            };
+            let is_own_return = |it: &Vec<String>| {
+                let mut words = it.iter().flat_map(|argument| argument.split(' ').take(2));
+                call.argv[0].starts_with("rejoin") && words.any(|word| word == call.argv[1])
+            };
+            let is_interrupted = later.any(|it| is_grant(it) && !is_own_return(it));
+            assert!(!is_interrupted, "{:?}", server.db.commands);
         }
     }
+    coverage.assert_matches(fairness);
 }
 
 #[test]
 fn refused_allocation_loses_no_hold_or_position() {
     for seed in seeds(3) {
-        refuse_each_allocation(seed, LOCK_SCRIPT);
+        for fairness in Fairness::ALL {
+            refuse_each_allocation(seed, LOCK_SCRIPT, fairness);
+        }
     }
 }
 
 #[test]
 fn slot_migration_interrupts_no_handoff() {
     for seed in seeds(3) {
-        check_emptied_keys(seed, LOCK_SCRIPT);
+        for fairness in Fairness::ALL {
+            check_emptied_keys(seed, LOCK_SCRIPT, fairness);
+        }
     }
 }

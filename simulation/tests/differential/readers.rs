@@ -27,6 +27,7 @@ fn call(operation: &str, number: usize, permits: i64) -> Call {
     Call {
         now_us: START_TIME_US,
         is_full: false,
+        absent: None,
         keys: vec![HASH.to_owned(), QUEUE.to_owned()],
         argv: [operation, &ticket, &terms, "0"].map(str::to_owned).into(),
     }

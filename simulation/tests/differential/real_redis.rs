@@ -7,16 +7,21 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
-use crate::workload::{self, CHANNELS, Call, Coverage};
+use crate::coverage::Coverage;
+use crate::fairness::Fairness;
+use crate::workload::{self, CHANNELS, Call};
 
-/// Takes the time from the last argument, and postpones key expiry, which follows the real clock.
-const VIRTUAL_CLOCK: &str = "
+/// Takes the time and the channel of an absent client from the last two arguments. It also postpones
+/// key expiry, which follows the real clock.
+const PRELUDE: &str = "
+    local absent = table.remove(ARGV)
     local server, clock = redis, table.remove(ARGV)
     local redis = { call = function(name, ...)
         if name == 'TIME' then return { clock:sub(1, -7), tostring(clock % 1000000) } end
         if name == 'PEXPIRE' then return server.call(name, ..., 86400000) end
+        if name == 'PUBSUB' and select(2, ...) == absent then return server.call(name, ..., 'unused') end
         return server.call(name, ...)
-    end }
+    end, pcall = server.pcall }
 ";
 const DUMP_STATE: &str = "
     return 'hash: ' .. table.concat(redis.call('HGETALL', KEYS[1]), ', ')
@@ -25,8 +30,17 @@ const DUMP_STATE: &str = "
 #[test]
 #[ignore = "needs Redis"]
 fn replies_messages_and_state_are_identical() {
+    compare(Fairness::None);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn replies_messages_and_state_are_identical_with_fair_tickets() {
+    compare(Fairness::Mostly);
+}
+
+fn compare(fairness: Fairness) {
     let seed = seeds(1).start;
-    println!("LOCKWRIGHT_SEED={seed}");
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("socket");
     let cli = || {
@@ -45,11 +59,12 @@ fn replies_messages_and_state_are_identical() {
         subscriber.read_push();
     }
 
-    let script = format!("{VIRTUAL_CLOCK}{LOCK_SCRIPT}");
+    let script = format!("{PRELUDE}{LOCK_SCRIPT}");
     let sha = Process::spawn(cli().args(["SCRIPT", "LOAD", &script])).read_line();
-    let mut calls = workload::with_receipts(seed);
+    let mut calls = fairness.apply(seed, workload::with_receipts(seed));
     for call in &mut calls {
         call.argv.push(call.now_us.to_string());
+        call.argv.push(call.absent.unwrap_or_default().to_owned());
     }
     let input = directory.path().join("commands");
     let commands: String = calls.iter().map(|call| cli_commands(call, &sha)).collect();
@@ -87,7 +102,7 @@ fn replies_messages_and_state_are_identical() {
             "{call:?}"
         );
     }
-    coverage.assert_complete();
+    coverage.assert_complete(fairness);
 }
 
 fn cli_commands(call: &Call, sha: &str) -> String {

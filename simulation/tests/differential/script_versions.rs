@@ -6,8 +6,10 @@ use std::fs;
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
 
-use crate::workload::{self, Coverage, canonical};
-use crate::{crowds, partial_writes, readers, receipts, reply_types};
+use crate::coverage::Coverage;
+use crate::fairness::Fairness;
+use crate::workload::{self, Call, canonical};
+use crate::{batches, crowds, partial_writes, readers, receipts, reply_types};
 
 /// The default sample for the latest release, from which most upgrades start.
 const LATEST_HISTORIES: u64 = 20;
@@ -50,6 +52,10 @@ fn v6() -> String {
 
 fn v7() -> String {
     joined("0.1.8")
+}
+
+fn v8() -> String {
+    joined("0.1.9")
 }
 
 /// Returns version 1 with the three rules that later versions have added.
@@ -162,7 +168,48 @@ fn version_6_is_interchangeable() {
 #[test]
 #[ignore = "needs the git history"]
 fn version_7_is_interchangeable() {
-    assert_interchangeable(&v7(), LATEST_HISTORIES);
+    assert_interchangeable(&v7(), OLDER_HISTORIES);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_8_is_interchangeable() {
+    assert_interchangeable(&v8(), LATEST_HISTORIES);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_8_is_interchangeable_with_fair_tickets() {
+    let (released, mut coverage) = (v8(), Coverage::default());
+    for seed in seeds(LATEST_HISTORIES) {
+        let calls = Fairness::Mostly.apply(seed, workload::with_receipts(seed));
+        compare(&released, &calls, &mut coverage);
+    }
+    coverage.assert_complete(Fairness::Mostly);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn batch_of_fair_tickets_matches_separate_calls_of_version_8() {
+    for seed in seeds(3) {
+        let mut calls = batches::requests(seed);
+        workload::add_transfers_and_resizes(seed, &mut calls);
+        batches::compare(
+            seed,
+            &mut Fairness::Mostly.apply(seed, calls),
+            LOCK_SCRIPT,
+            &v8(),
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs the git history"]
+#[should_panic(expected = "differ")]
+fn detects_that_version_7_treats_fair_tickets_differently() {
+    let mut calls = Fairness::Mostly.apply(0, workload::generate(0));
+    calls.retain(|call| !call.argv[0].starts_with("rejoin")); // unknown to version 7
+    compare(&v7(), &calls, &mut Coverage::default());
 }
 
 #[test]
@@ -176,7 +223,7 @@ fn finish_changes_a_lock_as_a_plain_release_of_version_6_does() {
 #[test]
 #[ignore = "needs the git history"]
 fn versions_share_the_summary_of_readers() {
-    for released in [v4(), v5(), v6(), v7()] {
+    for released in [v4(), v5(), v6(), v7(), v8()] {
         for seed in seeds(2) {
             readers::compare_with_scanning(seed, &[LOCK_SCRIPT, LOCK_SCRIPT, &released]);
         }
@@ -186,7 +233,7 @@ fn versions_share_the_summary_of_readers() {
 #[test]
 #[ignore = "needs the git history"]
 fn writers_of_every_version_repeat_wanted_and_sweep() {
-    for released in [v1(), joined("0.1.0"), v3(), v4(), v5(), v6(), v7()] {
+    for released in [v1(), joined("0.1.0"), v3(), v4(), v5(), v6(), v7(), v8()] {
         crowds::check_writer_among_old_readers(&released);
     }
 }
@@ -237,6 +284,12 @@ fn version_7_transfers_and_resizes_alike() {
 
 #[test]
 #[ignore = "needs the git history"]
+fn version_8_transfers_and_resizes_alike() {
+    assert_transfers_and_resizes_alike(&v8());
+}
+
+#[test]
+#[ignore = "needs the git history"]
 #[should_panic(expected = "attempt to get length")]
 fn detects_that_version_4_needs_the_time_as_strings() {
     reply_types::compare_time_replies(0, &v4());
@@ -260,37 +313,48 @@ fn assert_transfers_and_resizes_alike(script: &str) {
 #[ignore = "needs the git history"]
 #[should_panic(expected = "is lost")]
 fn detects_that_version_3_loses_holds_without_memory() {
-    partial_writes::refuse_each_allocation(0, &v3());
+    partial_writes::refuse_each_allocation(0, &v3(), Fairness::None);
 }
 
 #[test]
 #[ignore = "needs the git history"]
 #[should_panic(expected = "an emptied key")]
 fn detects_that_version_3_fails_during_a_migration() {
-    partial_writes::check_emptied_keys(0, &v3());
+    partial_writes::check_emptied_keys(0, &v3(), Fairness::None);
 }
 
-/// Compares the replies, the messages and the stored state.
+/// Compares histories that every version supports, which have no fair tickets.
 fn assert_interchangeable(released_script: &str, histories: u64) {
     let mut coverage = Coverage::default();
     for seed in seeds(histories) {
         println!("LOCKWRIGHT_SEED={seed}");
-        let mut released = Server::default();
-        let mut current = Server::default();
-        for call in workload::generate(seed) {
-            let reply = call.run(&mut current, LOCK_SCRIPT);
-            assert_eq!(call.run(&mut released, released_script), reply, "{call:?}");
-            workload::share_contended_flag(&mut released.db.published);
-            assert_eq!(
-                canonical(&released.db.published),
-                canonical(&current.db.published),
-                "{call:?}"
-            );
-            assert_eq!(released.db.keys, current.db.keys, "{call:?}");
-            coverage.record(&reply, &current);
-        }
+        compare(released_script, &workload::generate(seed), &mut coverage);
     }
-    coverage.assert_complete();
+    coverage.assert_complete(Fairness::None);
+}
+
+/// Compares the replies, the messages and the stored state.
+fn compare(released_script: &str, calls: &[Call], coverage: &mut Coverage) {
+    let (mut released, mut current) = (Server::default(), Server::default());
+    for call in calls {
+        let reply = call.run(&mut current, LOCK_SCRIPT);
+        assert_eq!(
+            call.run(&mut released, released_script),
+            reply,
+            "the replies differ: {call:?}"
+        );
+        workload::share_contended_flag(&mut released.db.published);
+        assert_eq!(
+            canonical(&released.db.published),
+            canonical(&current.db.published),
+            "the messages differ: {call:?}"
+        );
+        assert_eq!(
+            released.db.keys, current.db.keys,
+            "the keys differ: {call:?}"
+        );
+        coverage.record(&reply, &current);
+    }
 }
 
 #[test]

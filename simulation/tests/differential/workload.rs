@@ -1,7 +1,5 @@
 //! Generates well-formed script calls in arbitrary order, ignoring the client rules.
 
-use std::collections::BTreeSet;
-
 use fastrand::Rng;
 use simulation::database::Message;
 use simulation::server::Server;
@@ -24,6 +22,8 @@ const OPERATIONS: [&str; 11] = [
 pub struct Call {
     pub now_us: i64,
     pub is_full: bool,
+    /// The one of [`CHANNELS`] whose client is disconnected.
+    pub absent: Option<&'static str>,
     pub keys: Vec<String>,
     pub argv: Vec<String>,
 }
@@ -31,7 +31,8 @@ pub struct Call {
 impl Call {
     /// Returns the reply, or `OOM` if the server rejected the call.
     pub fn run(&self, server: &mut Server, script: &str) -> Vec<String> {
-        server.db.subscriptions = CHANNELS.map(str::to_owned).into();
+        let subscribed = CHANNELS.into_iter().filter(|it| self.absent != Some(it));
+        server.db.subscriptions = subscribed.map(str::to_owned).collect();
         server.db.now_us = self.now_us;
         server.db.is_full = self.is_full;
         server
@@ -141,6 +142,7 @@ pub fn generate(seed: u64) -> Vec<Call> {
             calls.push(Call {
                 now_us,
                 is_full,
+                absent: None,
                 keys,
                 argv,
             });
@@ -150,7 +152,7 @@ pub fn generate(seed: u64) -> Vec<Call> {
 }
 
 /// Returns the calls of [`generate`], with most releases sent as `free` and the others with a long
-/// lease at times. The released scripts know neither.
+/// lease at times. The oldest scripts know neither.
 pub fn with_plain_releases(seed: u64) -> Vec<Call> {
     let mut rng = Rng::with_seed(seed);
     let mut calls = generate(seed);
@@ -227,30 +229,4 @@ pub fn canonical(messages: &[Message]) -> Vec<Message> {
         run.sort_by(|a, b| a.payload.cmp(&b.payload));
     }
     messages
-}
-
-/// Guards against a workload that no longer reaches part of the script.
-#[derive(Default)]
-pub struct Coverage {
-    replies: BTreeSet<String>,
-    events: BTreeSet<String>,
-}
-
-impl Coverage {
-    pub fn record(&mut self, reply: &[String], server: &Server) {
-        let kind = |text: &String| text.split(' ').next().unwrap_or_default().to_owned();
-        self.replies.extend(reply.iter().map(kind));
-        self.events
-            .extend(server.db.published.iter().map(|message| kind(&message.payload)));
-    }
-
-    pub fn assert_complete(self) {
-        assert_eq!(
-            Vec::from_iter(self.replies),
-            [
-                "OOM", "busy", "deadlock", "done", "gone", "granted", "limit", "queued"
-            ]
-        );
-        assert_eq!(Vec::from_iter(self.events), ["gone", "granted", "wanted"]);
-    }
 }
