@@ -4,7 +4,7 @@ use std::ops::Range;
 
 pub mod database;
 #[path = "../../src/backend/redis/lock_script.rs"]
-mod lock_script;
+pub mod lock_script;
 pub mod server;
 
 pub use lock_script::LOCK_SCRIPT;

@@ -2,6 +2,7 @@
 //! old and new clients share locks during an upgrade. `scripts/compat` runs these tests.
 
 use std::fs;
+use std::process::Command;
 
 use simulation::server::Server;
 use simulation::{LOCK_SCRIPT, seeds};
@@ -27,7 +28,15 @@ fn v1() -> String {
     released_file("0.1.0-first/lua/lock.v1.lua")
 }
 
-/// Joins the parts in the order in which the release includes them.
+/// Returns the lock script of the tree at `root`, from version 9 on.
+fn output_of_join(root: &str) -> String {
+    let program = format!("{}/../{root}/lua/join", env!("CARGO_MANIFEST_DIR"));
+    let output = Command::new(program).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Joins the parts of versions 2 to 8, in the order in which the release includes them.
 fn joined(release: &str) -> String {
     let source = released_file(&format!("{release}/src/backend/redis/lock_script.rs"));
     let parts = source.split('"').filter_map(|it| it.strip_prefix("../../../"));
@@ -127,6 +136,12 @@ fn with_early_liveness_lease(script: &str) -> String {
         end
     ";
     replace_once(script, ANCHOR, &[RULE, ANCHOR].concat())
+}
+
+#[test]
+#[ignore = "needs Bash"]
+fn join_prints_the_script_that_the_library_loads() {
+    assert_eq!(output_of_join("."), LOCK_SCRIPT);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::{LazyLock, OnceLock};
 
 use sha1_smol::Sha1;
 
-use super::lock_script::LOCK_SCRIPT;
+use super::lock_script::{self, LOCK_SCRIPT};
 use crate::protocol::Strings;
 
 pub static LOCK: Script = Script::new(LOCK_SCRIPT);
@@ -28,12 +28,9 @@ pub static PROBE: Script = Script::new(include_str!("../../../lua/probe.v2.lua")
 pub static POLLING_LOCK: LazyLock<Script> = LazyLock::new(|| {
     Script::new([include_str!("../../../lua/polling.v2.lua"), LOCK_SCRIPT].concat().leak())
 });
-/// Replaces [`LOCK`] on a cluster. Only its use of pub/sub differs.
-pub static CLUSTER_LOCK: LazyLock<Script> = LazyLock::new(|| {
-    let broadcast = include_str!("../../../lua/lock/includes/pubsub.v8.lua");
-    let sharded = include_str!("../../../lua/sharded_pubsub.v8.lua");
-    Script::new(LOCK_SCRIPT.replacen(broadcast, sharded, 1).leak())
-});
+/// Replaces [`LOCK`] on a cluster.
+pub static CLUSTER_LOCK: LazyLock<Script> =
+    LazyLock::new(|| Script::new(lock_script::for_cluster().leak()));
 
 pub static ALL: [&Script; 6] = [&LOCK, &PROBE, &INSPECT, &FENCED, &DISCARD, &REDISSON];
 
@@ -140,6 +137,50 @@ mod tests {
         GRACE_PERIOD, HANDOFF_LEASE, HASH_TTL, LONG_LEASE, QUEUE_TTL, RELAXED_LIVENESS_LEASE,
     };
     use crate::protocol::{ALL_PERMITS, TOKENS_PER_GRANT};
+
+    /// The hashes of released scripts. A release adds lines, and none ever changes.
+    const RELEASED: &str = "
+        9a5015a19794ec7a12c7314ee9f329143c7a9233 discard.v1
+        d505039e4b2096a735daedec53324d7813382337 fenced.v3
+        a6c3ace9080926444809004cc77b612ca15a718d inspect.v2
+        34eda372e05ab8619c396ccbf8bbe7861f292f03 probe.v2
+        3ae47a598240efce7660b93b3645d2a7399939ec redisson.v4
+        79cd2fe7d17c04c23acc5d61d279d06cafef910d lock.v8
+        eaf623721d5e4da9861ca61f24c3674a843ec22a lock.v8+cluster
+        b5b1b52e0a37bba78bb79da4c241f6d272149e30 lock.v8+polling
+    ";
+
+    /// Prints the line for [`RELEASED`] if this version has none yet.
+    fn assert_unchanged(version: &str, script: &Script) {
+        let mut released = RELEASED.lines().filter_map(|line| line.trim().split_once(' '));
+        match released.find(|(_, name)| *name == version) {
+            Some((hash, _)) => assert_eq!(
+                script.sha1(),
+                hash,
+                "{version} is released and must not change: restore it and add a new version"
+            ),
+            None => println!("{} {version}", script.sha1()),
+        }
+    }
+
+    #[test]
+    fn released_scripts_keep_their_hashes() {
+        let lock = lock_script::FOLDER;
+        assert_unchanged(lock, &LOCK);
+        assert_unchanged(&format!("{lock}+cluster"), &CLUSTER_LOCK);
+        assert_unchanged(&format!("{lock}+polling"), &POLLING_LOCK);
+        assert_unchanged("discard.v1", &DISCARD);
+        assert_unchanged("fenced.v3", &FENCED);
+        assert_unchanged("inspect.v2", &INSPECT);
+        assert_unchanged("probe.v2", &PROBE);
+        assert_unchanged("redisson.v4", &REDISSON);
+    }
+
+    #[test]
+    #[should_panic(expected = "must not change")]
+    fn detects_another_script_under_a_released_version() {
+        assert_unchanged("lock.v8", &LOCK);
+    }
 
     #[test]
     fn scripts_agree_with_the_protocols_constants() {

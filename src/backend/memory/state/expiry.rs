@@ -1,4 +1,4 @@
-//! What an expired lease means for the queue, as in `lua/lock/includes/expiry.v8.lua`.
+//! What an expired lease means for the queue, as in the lock script's `includes/expiry.lua`.
 
 use tokio::time::Instant;
 

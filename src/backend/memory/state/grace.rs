@@ -1,4 +1,4 @@
-//! Waiting for an absent fair waiter, as `lua/lock/includes/grace.v8.lua` does.
+//! Waiting for an absent fair waiter, as the lock script's `includes/grace.lua` does.
 
 use tokio::time::Instant;
 

@@ -1,5 +1,5 @@
 --[[
-  The fast path of operations/acquire.v8.lua.
+  The fast path of operations/acquire.lua.
 
   Replies:
     granted <token> 0   the lock had no holds, or a reader has joined a few others

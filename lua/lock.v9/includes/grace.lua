@@ -6,14 +6,14 @@
     <client>:0.grace   <expiry ms> 0 <since ms>
 
   No handoff passes that client's fair waiters meanwhile. A sign of life deletes the field, and
-  expiry.v8.lua handles one that expires instead. While it exists, the fast path leaves the lock alone.
+  expiry.lua handles one that expires instead. While it exists, the fast path leaves the lock alone.
 
   Messages:
     stalled <ticket> <ms> <key>   the waiter should recheck after this time, when the period is over
 ]]
 
 local GRACE_PERIOD = 2000
--- The grace period of no client in particular, which stops every handoff. See rejoin.v8.lua.
+-- The grace period of no client in particular, which stops every handoff. See rejoin.lua.
 local REJOIN_GRACE_FIELD = 'rejoin:0.grace'
 
 -- A leading zero on a ticket's number marks it as fair.

@@ -1,18 +1,18 @@
 --[[
-  The lock script, version 8. A lock is a number of permits, the leased holds on them, and a FIFO
-  queue of waiters. An exclusive or write lock takes all permits, a read lock takes one, and a
-  semaphore takes as many as requested.
+  The lock script. A lock is a number of permits, the leased holds on them, and a FIFO queue of
+  waiters. An exclusive or write lock takes all permits, a read lock takes one, and a semaphore takes
+  as many as requested.
 
   One call runs a batch of requests, with the same result as running each lock's requests in order.
 
   KEYS, two per request:
-    <prefix>{<name>}         the hash of holds (see includes/hold.v8.lua)
-    <prefix>{<name>}:queue   the list of waiters (see includes/queue.v8.lua)
+    <prefix>{<name>}         the hash of holds (see includes/hold.lua)
+    <prefix>{<name>}:queue   the list of waiters (see includes/queue.lua)
   and after all of those, one for each `finish`:
-    <prefix>{<name>}:done:<client>   its receipt (see includes/receipt.v8.lua)
+    <prefix>{<name>}:done:<client>   its receipt (see includes/receipt.lua)
 
   ARGV, groups of requests that differ only in lock and ticket, separated by an empty string:
-    operation     see dispatch.v8.lua
+    operation     see dispatch.lua
     ticket        <client>:<number>, unique to one attempt, which makes requests idempotent
     terms         <permits> <limit> <lease ms> <owner>. An empty owner is not reentrant. A leading
                   zero on the lease requests short waiter timeouts
@@ -28,7 +28,7 @@
   that data unchanged.
 
   A failed command undoes no earlier one, so two rules keep every hold and queue position safe:
-    * Add before removing. Dragonfly can refuse any HSET or RPUSH for lack of memory.
+    * Add before removing. Dragonfly can refuse any HSET, RPUSH or LINSERT for lack of memory.
     * Never read a key after emptying it. While its slot migrates, it then counts as moved.
 ]]
 

@@ -1,5 +1,5 @@
 --[[
-  The fast path of operations/release.v8.lua and finish.v8.lua.
+  The fast path of operations/release.lua and finish.lua.
 
   Replies:
     done | gone   the lock has no waiters (`free`, `finish`)

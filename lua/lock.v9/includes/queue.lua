@@ -5,9 +5,9 @@
 
   Waiters join at the tail and are served only from the head. The call that frees permits also hands
   them off, so a newcomer cannot overtake a waiter, and a waiting writer blocks the readers behind it.
-  Only a fair waiter that has lost its entry joins further ahead (see rejoin.v8.lua).
+  Only a fair waiter that has lost its entry joins further ahead (see rejoin.lua).
 
-  Once a call has emptied the queue, `lock.is_drained` replaces every read of it (see header.v8.lua).
+  Once a call has emptied the queue, `lock.is_drained` replaces every read of it (see header.lua).
 ]]
 
 -- Reading a queue into Lua costs about as much as searching it this many times with LPOS.

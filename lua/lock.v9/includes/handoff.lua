@@ -3,7 +3,7 @@
 
   Messages:
     granted   to each waiter that receives the lock
-    stalled   see grace.v8.lua
+    stalled   see grace.lua
 ]]
 
 -- Grants the lock to waiters in FIFO order until one does not fit. Skips those of a disconnected

@@ -5,8 +5,8 @@
   clients' clocks agree. A newcomer always joins at the tail, so no clock can favor one.
 
   A waiter that returns to an empty queue, or to a free lock, cannot know who else is missing. So it
-  starts a grace period in which they can return, as the field `rejoin:0.grace`. Earlier versions of the
-  script do not wait for it.
+  starts a grace period in which they can return, as the field `rejoin:0.grace`. Versions before 8 do
+  not wait for it.
 ]]
 
 local MAX_SCANNED_LENGTH = 64

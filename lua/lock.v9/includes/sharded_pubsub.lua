@@ -1,5 +1,5 @@
 --[[
-  Takes the place of lock/includes/pubsub.v8.lua on a cluster, which sends a PUBLISH to every node.
+  Takes the place of pubsub.lua on a cluster, which sends a PUBLISH to every node.
 
   A client may also subscribe to a shard channel for one lock, <prefix>wake:{<name>}:<client>. If it
   has, `granted` and `wanted` go there, and stay within the shard. Everything else is broadcast.

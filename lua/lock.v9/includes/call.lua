@@ -52,6 +52,6 @@ local this_call = {
   deferred = {},
   now_us = false,
   has_written = false, -- see allow_writes
-  lone_read = false, -- see fast/lone.v8.lua
+  lone_read = false, -- see fast/lone.lua
 }
 

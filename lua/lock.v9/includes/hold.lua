@@ -3,20 +3,20 @@
 
     token       the start of the last token range
     <ticket>    <expiry ms> <permits>[/<limit>] <since ms> <owner>
-    size:0      <expiry ms> 0/<declared limit> <number> <size>, see operations/resize.v8.lua
-    readers:0   see readers.v8.lua
-    <client>:0.grace   see grace.v8.lua
-    rejoin:0.grace     see rejoin.v8.lua
+    size:0      <expiry ms> 0/<declared limit> <number> <size>, see operations/resize.lua
+    readers:0   see readers.lua
+    <client>:0.grace   see grace.lua
+    rejoin:0.grace     see rejoin.lua
 
   Reentrancy needs no counter: each acquisition adds a field with the same owner and its own lease,
   and the lock is free when the last field is gone. Only semaphores store a limit. A field with zero
-  permits is not a hold but the liveness lease of the queue head (see operations/acquire.v8.lua).
+  permits is not a hold but the liveness lease of the queue head (see operations/acquire.lua).
 ]]
 
 -- Shaped like a ticket with no permits, so that version 1 skips it.
 local SIZE_FIELD = 'size:0'
 local SUMMARY_FIELD = 'readers:0'
--- The hold that pauses a semaphore. See operations/resize.v8.lua.
+-- The hold that pauses a semaphore. See operations/resize.lua.
 local PAUSE_TICKET = 'paused/kept:0'
 -- The most holds on one lock. It bounds the time for which a scan of the hash blocks the server.
 local MAX_HOLDERS = 10000

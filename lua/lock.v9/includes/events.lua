@@ -1,5 +1,5 @@
 --[[
-  Notifies clients, through pubsub.v8.lua.
+  Notifies clients, through pubsub.lua.
 
   Messages:
     granted <ticket> <token> <lease ms> <contended> <key>   the lock was handed off to the ticket

@@ -3,7 +3,7 @@
                 and to confirm a handoff
   wait          like `acquire`, from a waiter whose next recheck is up to 11 s away
   rejoin        like `acquire`, from a fair waiter that has been queued. If its entry is missing, it
-                returns to its position (see includes/rejoin.v8.lua)
+                returns to its position (see includes/rejoin.lua)
   rejoin_wait   like `rejoin` and `wait`
   try           never queues
   enter         never queues, and succeeds only if the owner already holds the lock

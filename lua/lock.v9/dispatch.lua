@@ -35,8 +35,8 @@ local function open_lock(batch, index)
     now_us = read_clock(batch),
     now_ms = math.floor(read_clock(batch) / 1000),
     hash = hash ~= true and hash, -- the current contents of the hash, if they have been read
-    state = false, -- see includes/state.v8.lua
-    is_drained = false, -- see includes/queue.v8.lua
+    state = false, -- see includes/state.lua
+    is_drained = false, -- see includes/queue.lua
     searches = 0, -- see queue_position
   }
 end

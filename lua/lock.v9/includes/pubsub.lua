@@ -1,6 +1,6 @@
 --[[
   The script's only use of pub/sub. Each client subscribes to one channel, <prefix>wake:<client>.
-  `key` is the lock's hash, and `ticket` is any ticket of the client. events.v8.lua has the messages.
+  `key` is the lock's hash, and `ticket` is any ticket of the client. events.lua has the messages.
 ]]
 
 -- Sends `<message> <key>` to the ticket's client.
