@@ -1,29 +1,22 @@
 --[[
   Runs each request that has no reply yet, in order. An operation is a function of a lock and a
   request, and returns its reply.
+
+  Defining the general rules is a large part of a call's cost, and `renew` and `all` do not need
+  them. So lock_script.rs wraps their files in the function define_rules, which ends with exports.lua.
 ]]
 
-local OPERATIONS = {
-  acquire = acquire,
-  wait = acquire,
-  rejoin = acquire,
-  rejoin_wait = acquire,
-  try = acquire,
-  enter = acquire,
-  renew = renew,
-  assign = assign,
-  keep = keep,
-  since = prepare_detach,
-  detach = detach,
-  release = release,
-  free = release,
-  finish = finish,
-  ['end'] = revoke,
-  transfer = transfer,
-  prepare = prepare_resize,
-  resize = resize,
-  size = read_size,
-}
+-- The results of define_rules, once a request has needed them.
+local operations, summarize_readers
+
+local function operation_named(name)
+  if name == 'renew' then
+    return renew
+  elseif not operations then
+    operations, summarize_readers = define_rules()
+  end
+  return operations[name] or error('unknown operation ' .. name)
+end
 
 -- Returns what the requests of a batch share about one lock.
 local function open_lock(batch, index)
@@ -71,9 +64,10 @@ local function run_isolated(operation, lock, request)
 end
 
 local function run_group(batch, start, first, last)
-  local operation = OPERATIONS[ARGV[start]] or error('unknown operation ' .. ARGV[start])
+  local operation
   for index = first, last do
     if not batch.replies[index] then
+      operation = operation or operation_named(ARGV[start])
       local key, request = KEYS[2 * index - 1], read_request(start, index - first)
       local lock = batch.locks[key] or open_lock(batch, index)
       batch.locks[key] = lock
@@ -92,7 +86,9 @@ end
 
 this_call.locks = {}
 for_each_group(run_group, this_call)
-for _, lock in pairs(this_call.locks) do
-  pcall(summarize_readers, lock) -- only saves work, so it must not fail the requests
+if summarize_readers then
+  for _, lock in pairs(this_call.locks) do
+    pcall(summarize_readers, lock) -- only saves work, so it must not fail the requests
+  end
 end
 return is_batch and this_call.replies or this_call.replies[1]

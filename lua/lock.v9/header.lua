@@ -12,7 +12,7 @@
     <prefix>{<name>}:done:<client>   its receipt (see includes/receipt.lua)
 
   ARGV, groups of requests that differ only in lock and ticket, separated by an empty string:
-    operation     see dispatch.lua
+    operation     see operations/
     ticket        <client>:<number>, unique to one attempt, which makes requests idempotent
     terms         <permits> <limit> <lease ms> <owner>. An empty owner is not reentrant. A leading
                   zero on the lease requests short waiter timeouts

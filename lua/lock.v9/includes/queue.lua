@@ -19,10 +19,6 @@ local function parse_entry(entry)
   return ticket and { ticket = ticket, permits = permits, limit = limit, lease = lease, owner = owner }
 end
 
-local function has_waiters(lock)
-  return not lock.is_drained and redis.call('EXISTS', lock.queue_key) == 1
-end
-
 local function queue_entries(lock)
   return lock.is_drained and {} or redis.call('LRANGE', lock.queue_key, '0', '-1')
 end

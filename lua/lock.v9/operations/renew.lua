@@ -31,7 +31,7 @@ local function extend(lock, request, new_ticket, new_owner)
   lock.state, lock.hash = nil, nil -- a later request of the batch has to scan again
   write_hold(lock, token, hold, request.lease)
   if new_ticket ~= request.ticket then
-    delete_field(lock, request.ticket)
+    redis.call('HDEL', lock.key, request.ticket)
   end
   return 'granted ' .. token .. ((not lock.queue_key or has_waiters(lock)) and ' 1' or ' 0')
 end
