@@ -15,36 +15,55 @@
 ]]
 
 -- `expired` lists the fields that a scan has deleted. `request` is the acquire that needed it, if any.
+-- The helpers are local, so that a call in which nothing has expired does not define them.
 local function evict_waiters(lock, expired, request)
-  local caller = request and request.ticket
-  local can_wait = not (request and request.operation == 'try' and can_grant(lock.state, request))
-  local entries, has_crashed, is_grace_over, late_head = queue_entries(lock), {}, false, nil
+  local caller, entries = request and request.ticket, queue_entries(lock)
   local head = entries[1] and parse_entry(entries[1])
+
+  -- Returns what one expired field shows: 'nothing', 'late head', 'crash' or 'grace over'.
+  local function verdict_on(field)
+    if field.ticket == REJOIN_GRACE_FIELD then
+      return 'nothing'
+    elseif field.ticket:sub(-8) == ':0.grace' then
+      return is_sign_of_life(caller, client_of(field.ticket), head) and 'nothing' or 'grace over'
+    end
+    local is_lease_of_head = field.permits == '0' and head and head.ticket == field.ticket
+    if not (is_lease_of_head and is_fair(head.ticket)) then
+      return 'crash'
+    elseif request and request.operation == 'try' and can_grant(lock.state, request) then
+      return 'crash' -- a `try` cannot wait for a grace period
+    end
+    return head.ticket == caller and 'nothing' or 'late head'
+  end
+
+  local found, has_crashed = {}, {}
   for _, field in ipairs(expired) do
-    local client = client_of(field.ticket)
-    if field.ticket:sub(-8) == ':0.grace' then
-      if field.ticket ~= REJOIN_GRACE_FIELD and not is_sign_of_life(caller, client, head) then
-        has_crashed[client], is_grace_over = true, true
-      end
-    elseif field.permits == '0' and head and head.ticket == field.ticket and is_fair(head.ticket) and can_wait then
-      late_head = head.ticket ~= caller and head
-    else
-      has_crashed[client] = true
+    local verdict = verdict_on(field)
+    found[verdict] = true
+    if verdict == 'crash' or verdict == 'grace over' then
+      has_crashed[client_of(field.ticket)] = true
     end
   end
 
-  local evicts_absent = is_grace_over and head and lock.state.used_permits < tonumber(size_for(lock.state, head))
-  for _, entry in ipairs(next(has_crashed) and entries or {}) do
-    local client = client_of(entry)
-    local is_evicted = has_crashed[client]
-      or evicts_absent and is_fair(entry:match('^%S*')) and not is_present(lock, entry, caller)
-    if is_evicted and parse_entry(entry) then
-      dequeue(lock, entry)
-      late_head = entry ~= entries[1] and late_head
+  local function entries_to_evict()
+    local state, chosen = lock.state, {}
+    local evicts_absent = found['grace over'] and head and state.used_permits < tonumber(size_for(state, head))
+    for _, entry in ipairs(entries) do
+      local is_evicted = has_crashed[client_of(entry)]
+        or evicts_absent and is_fair(entry:match('^%S*')) and not is_present(lock, entry, caller)
+      if is_evicted and parse_entry(entry) then
+        chosen[#chosen + 1] = entry
+      end
     end
+    return chosen
   end
-  if late_head and not grace_of(lock, late_head.ticket) then
-    stall(lock, late_head)
+
+  local evicted = next(has_crashed) and entries_to_evict() or {}
+  for i = 1, #evicted do
+    dequeue(lock, evicted[i])
+  end
+  if found['late head'] and evicted[1] ~= entries[1] and not grace_of(lock, head.ticket) then
+    stall(lock, head)
   end
 end
 

@@ -1,8 +1,10 @@
 //! Makes generated calls reach the rules for fair waiters: grace periods, evictions and rejoins.
 
 use fastrand::Rng;
+use simulation::server::Server;
+use simulation::{LOCK_SCRIPT, mutate_script};
 
-use crate::workload::{CHANNELS, Call};
+use crate::workload::{self, CHANNELS, Call};
 
 /// Which tickets a history has.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,4 +55,30 @@ fn as_fair(word: &str) -> Option<String> {
     let (client, rest) = word.split_once(':')?;
     let number: u64 = rest.split('.').next()?.parse().ok()?;
     (number % 5 != 3).then(|| format!("{client}:0{rest}"))
+}
+
+#[test]
+fn histories_reach_each_rule_of_eviction() {
+    for (rule, broken) in [
+        (
+            "request.operation == 'try' and can_grant",
+            "false and can_grant",
+        ),
+        ("head.ticket == caller and 'nothing'", "false"),
+        ("head) and 'nothing' or", "head) and 'grace over' or"),
+        ("found['grace over'] and", "false and"),
+        ("evicted[1] ~= entries[1]", "true"),
+    ] {
+        let script = mutate_script(rule, broken);
+        let differs = |seed| {
+            let calls = Fairness::Mostly.apply(seed, workload::with_receipts(seed));
+            let (mut server, mut mutant) = (Server::default(), Server::default());
+            calls.iter().any(|call| {
+                call.run(&mut server, LOCK_SCRIPT) != call.run(&mut mutant, &script)
+                    || server.db.published != mutant.db.published
+                    || server.db.keys != mutant.db.keys
+            })
+        };
+        assert!((0..5).any(differs), "{rule}");
+    }
 }

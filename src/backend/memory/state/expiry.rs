@@ -11,6 +11,27 @@ enum LateHead {
     IsEvicted,
 }
 
+/// What one expired hold, heartbeat or grace period shows about its client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Nothing,
+    LateHead,
+    Crash,
+    GraceOver,
+}
+
+struct Finding {
+    entry: Entry,
+    verdict: Verdict,
+}
+
+impl Finding {
+    fn evicts(&self, waiter: &Entry) -> bool {
+        matches!(self.verdict, Verdict::Crash | Verdict::GraceOver)
+            && self.entry.client() == waiter.client()
+    }
+}
+
 fn is_expired(hold: &mut Hold) -> bool {
     hold.expires_at <= Instant::now()
 }
@@ -20,7 +41,7 @@ impl LockState {
     /// are presumed dead. A client that was only slow receives the event and queues again.
     pub(super) fn expire_holds(&mut self, caller: Option<&Entry>) {
         let expired = self.remove_expired_holds();
-        self.evict(expired, caller, LateHead::GetsGracePeriod);
+        self.handle_expiry(expired, caller, LateHead::GetsGracePeriod);
     }
 
     /// A request that only the queue blocks cannot wait for a grace period.
@@ -31,51 +52,67 @@ impl LockState {
         } else {
             LateHead::GetsGracePeriod
         };
-        self.evict(expired, Some(caller), rule);
+        self.handle_expiry(expired, Some(caller), rule);
     }
 
     fn remove_expired_holds(&mut self) -> Vec<Hold> {
         self.holds.extract_if(.., is_expired).collect()
     }
 
-    fn evict(&mut self, expired: Vec<Hold>, caller: Option<&Entry>, rule: LateHead) {
+    fn handle_expiry(&mut self, expired: Vec<Hold>, caller: Option<&Entry>, rule: LateHead) {
         self.rejoin_grace.take_if(|end| *end <= Instant::now());
-        let fair_head = self
-            .queue
-            .front()
-            .filter(|it| it.is_fair() && rule == LateHead::GetsGracePeriod);
-        let (mut crashed, mut late_head, mut is_grace_over) = (Vec::new(), None, false);
-        for hold in expired {
-            hold.entry.notify_revoked();
-            if hold.is_heartbeat() && fair_head.is_some_and(|it| it.ticket() == hold.entry.ticket())
-            {
-                late_head =
-                    Some(hold.entry).filter(|it| caller.map(Entry::ticket) != Some(it.ticket()));
-            } else {
-                crashed.push(hold.entry);
-            }
+        let periods = Vec::from_iter(self.grace_periods.extract_if(.., is_expired));
+        let of_holds = expired.into_iter().map(|hold| Finding {
+            verdict: self.verdict_on_hold(&hold, caller, rule),
+            entry: hold.entry,
+        });
+        let of_periods = periods.into_iter().map(|period| Finding {
+            verdict: self.verdict_on_grace(&period, caller),
+            entry: period.entry,
+        });
+        let findings = Vec::from_iter(of_holds.chain(of_periods));
+        if !findings.is_empty() {
+            findings.iter().for_each(|it| it.entry.notify_revoked());
+            self.evict_waiters(&findings, caller);
         }
-        for Hold { entry, .. } in Vec::from_iter(self.grace_periods.extract_if(.., is_expired)) {
-            entry.notify_revoked();
-            if !caller.is_some_and(|it| self.is_sign_of_life(it, entry.client())) {
-                crashed.push(entry);
-                is_grace_over = true;
-            }
+    }
+
+    fn verdict_on_hold(&self, hold: &Hold, caller: Option<&Entry>, rule: LateHead) -> Verdict {
+        let has_ticket = |entry: &Entry| entry.ticket() == hold.entry.ticket();
+        let is_heartbeat_of_head =
+            hold.is_heartbeat() && self.queue.front().is_some_and(has_ticket);
+        if !(is_heartbeat_of_head && hold.entry.is_fair()) || rule == LateHead::IsEvicted {
+            Verdict::Crash
+        } else if caller.is_some_and(has_ticket) {
+            Verdict::Nothing
+        } else {
+            Verdict::LateHead
         }
-        if !crashed.is_empty() {
-            let has_free_permits =
-                |head: &Entry| self.used_permits() < u64::from(self.size(head.request.limit));
-            let evicts_absent = is_grace_over && self.queue.front().is_some_and(has_free_permits);
-            self.queue.retain(|waiter| {
-                let is_absent = waiter.is_fair() && !waiter.is_present(caller);
-                !(evicts_absent && is_absent
-                    || crashed.iter().any(|it| it.client() == waiter.client()))
-            });
+    }
+
+    fn verdict_on_grace(&self, period: &Hold, caller: Option<&Entry>) -> Verdict {
+        if caller.is_some_and(|it| self.is_sign_of_life(it, period.entry.client())) {
+            Verdict::Nothing
+        } else {
+            Verdict::GraceOver
         }
-        if let Some(late) = late_head
-            && self.queue.front().is_some_and(|head| head.ticket() == late.ticket())
-            && self.grace_of(&late).is_none()
-        {
+    }
+
+    fn evict_waiters(&mut self, findings: &[Finding], caller: Option<&Entry>) {
+        let Some(head) = self.queue.front() else {
+            return;
+        };
+        let found = |verdict| findings.iter().any(|it| it.verdict == verdict);
+        let evicts_absent = found(Verdict::GraceOver)
+            && self.used_permits() < u64::from(self.size(head.request.limit));
+        let is_evicted = |waiter: &Entry| {
+            findings.iter().any(|it| it.evicts(waiter))
+                || evicts_absent && waiter.is_fair() && !waiter.is_present(caller)
+        };
+        let stalls = found(Verdict::LateHead) && !is_evicted(head) && self.grace_of(head).is_none();
+
+        self.queue.retain(|waiter| !is_evicted(waiter));
+        if stalls {
             self.stall();
         }
     }
