@@ -7,6 +7,9 @@
   A waiter that returns to an empty queue, or to a free lock, cannot know who else is missing. So it
   starts a grace period in which they can return, as the field `rejoin:0.grace`. Versions before 8 do
   not wait for it.
+
+  That period stops every request, including those that would fit beside a reader or a job of a pool.
+  So such a waiter starts it only if the hash is missing too, which shows that the server has lost data.
 ]]
 
 local MAX_SCANNED_LENGTH = 64
@@ -33,7 +36,8 @@ local function restore_position(lock, request)
   end
 
   local may_pass_others = low == 0 and (not follower or can_grant(lock.state, request))
-  if may_pass_others and not lock.state.grace_periods[REJOIN_GRACE_FIELD] then
+  local may_pause = request.permits == request.limit or lock.state.token == '0'
+  if may_pass_others and may_pause and not lock.state.grace_periods[REJOIN_GRACE_FIELD] then
     request_recheck(lock, request.ticket, start_grace(lock, REJOIN_GRACE_FIELD, request))
   end
   allow_writes(lock)

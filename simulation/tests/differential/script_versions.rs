@@ -103,6 +103,14 @@ fn v3_with_current_rules() -> String {
     replace_once(&v3(), anchor, &format!("and state.limit or {rule} -- that"))
 }
 
+/// Returns version 8 with the one rule that version 9 has added: a shared request that returns pauses
+/// the others only if the hash was lost.
+fn v8_with_current_rules() -> String {
+    const ANCHOR: &str = "if may_pass_others and ";
+    const RULE: &str = "(request.permits == request.limit or lock.state.token == '0') and ";
+    replace_once(&v8(), ANCHOR, &[ANCHOR, RULE].concat())
+}
+
 /// If one owner mixes limits, the smallest applies. Before version 4, it is the last in the hash.
 fn smallest_limit(has_holders: &str, current: &str, new: &str) -> String {
     format!("({has_holders} and tonumber({current}) < tonumber({new}) and {current} or {new})")
@@ -195,7 +203,7 @@ fn version_8_is_interchangeable() {
 #[test]
 #[ignore = "needs the git history"]
 fn version_8_is_interchangeable_with_fair_tickets() {
-    let (released, mut coverage) = (v8(), Coverage::default());
+    let (released, mut coverage) = (v8_with_current_rules(), Coverage::default());
     for seed in seeds(LATEST_HISTORIES) {
         let calls = Fairness::Mostly.apply(seed, workload::with_receipts(seed));
         compare(&released, &calls, &mut coverage);
@@ -213,7 +221,7 @@ fn batch_of_fair_tickets_matches_separate_calls_of_version_8() {
             seed,
             &mut Fairness::Mostly.apply(seed, calls),
             LOCK_SCRIPT,
-            &v8(),
+            &v8_with_current_rules(),
         );
     }
 }

@@ -5,6 +5,10 @@ use simulation::{LOCK_SCRIPT, START_TIME_US};
 
 use crate::{LOCK_KEY, MILLI, QUEUE_KEY};
 
+const EXCLUSIVE: &str = "1000000000 1000000000 30000 ";
+/// The terms of a reader, and of a job in a pool.
+const SHARED: [&str; 2] = ["1 1000000000 30000 ", "1 3 30000 "];
+
 /// A lock that `holder:1` holds.
 struct Queue(Server);
 
@@ -22,10 +26,14 @@ impl Queue {
         self.0.db.subscriptions.insert(format!("wake:{client}"));
     }
 
-    /// Returns the first word of the reply.
     fn call(&mut self, at_ms: i64, operation: &str, ticket: &str) -> String {
+        self.call_with(at_ms, operation, ticket, EXCLUSIVE)
+    }
+
+    /// Returns the first word of the reply.
+    fn call_with(&mut self, at_ms: i64, operation: &str, ticket: &str, terms: &str) -> String {
         self.0.db.now_us = START_TIME_US + at_ms * MILLI;
-        let argv = [operation, ticket, "1000000000 1000000000 30000 ", "0"];
+        let argv = [operation, ticket, terms, "0"];
         let reply = self.0.eval(LOCK_SCRIPT, &[LOCK_KEY, QUEUE_KEY], &argv);
         reply.unwrap()[0].split(' ').next().unwrap().to_owned()
     }
@@ -181,6 +189,38 @@ fn first_to_return_waits_one_period_for_the_others() {
     assert_eq!(queue.waiters(), ["a:01", "b:02", "c:03", "c:04"]);
     assert_eq!(queue.call(2000, "rejoin", "c:03"), "queued");
     queue.assert_sent("granted a:01 ");
+}
+
+#[test]
+fn returning_shared_waiter_does_not_pause_the_others() {
+    for terms in SHARED {
+        let mut queue = Queue(Server::default());
+        assert_eq!(queue.call_with(0, "acquire", "b:02", terms), "granted");
+        assert_eq!(queue.call_with(100, "rejoin", "a:01", terms), "granted");
+        assert_eq!(queue.call_with(100, "try", "b:03", terms), "granted");
+    }
+}
+
+#[test]
+fn shared_waiter_that_returns_to_a_held_lock_gets_the_next_handoff() {
+    for terms in SHARED {
+        let mut queue = Queue::new(&[], &["a"]);
+        assert_eq!(queue.call_with(100, "rejoin", "a:01", terms), "rejoined");
+        queue.call(200, "release", "holder:1");
+        queue.assert_sent("granted a:01 ");
+    }
+}
+
+#[test]
+fn returning_shared_waiter_waits_for_the_others_if_the_hash_was_lost() {
+    for terms in SHARED {
+        let mut queue = Queue(Server::default());
+        assert_eq!(queue.call_with(0, "rejoin", "b:02", terms), "rejoined");
+        queue.assert_sent("stalled b:02 2000 ");
+        assert_eq!(queue.call_with(1999, "rejoin", "a:01", terms), "rejoined");
+        assert_eq!(queue.waiters(), ["a:01", "b:02"]);
+        assert_eq!(queue.call_with(2000, "acquire", "a:01", terms), "granted");
+    }
 }
 
 #[test]

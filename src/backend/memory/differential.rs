@@ -23,6 +23,7 @@ use crate::backend::redis::scripts::{self, Script};
 use crate::protocol::Operation::{
     self, Acquire, Assign, Detach, Keep, Reenter, Release, Renew, Resize, Revoke, TryAcquire,
 };
+use crate::protocol::timing::GRACE_PERIOD;
 use crate::protocol::{
     ALL_PERMITS, BackendHandle, Event, Kind, LockInfo, Reply, Request, TicketId, TicketInfo, codec,
 };
@@ -143,6 +144,29 @@ async fn pause_does_not_change_the_token_of_a_repeated_acquire() {
     };
     assert_eq!(harness.call(Resize, &pause).await, "size 0");
     assert_eq!(harness.call(Acquire, &holder).await, first);
+}
+
+/// A grant, a grace period and a size each leave a hash behind.
+#[tokio::test(start_paused = true)]
+#[ignore = "needs Redis"]
+async fn returning_job_pauses_a_pool_only_if_nothing_is_stored() {
+    let job = |ticket| Request {
+        limit: 3,
+        may_rejoin: true,
+        ..single_permit(ticket)
+    };
+    for (operation, expected) in [
+        (TryAcquire, "granted 0 0"),
+        (Acquire, "rejoined 0"),
+        (Resize, "size 1"),
+    ] {
+        let mut harness = Harness::new();
+        assert_eq!(harness.call(operation, &job("0:02")).await, expected);
+        harness.call(Release, &job("0:02")).await;
+        advance(GRACE_PERIOD).await;
+        let reply = harness.call(Acquire, &job("1:01")).await;
+        assert!(reply.starts_with("granted"), "{reply} after {operation:?}");
+    }
 }
 
 fn seed() -> u64 {

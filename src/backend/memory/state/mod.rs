@@ -23,6 +23,8 @@ use crate::protocol::{
 pub struct LockState {
     /// The most recent fencing token.
     token: i64,
+    /// Whether the lock has ever had a hold, a grace period or a size. The script has a hash from then on.
+    has_stored_data: bool,
     /// The holders, and possibly a *heartbeat*: a hold on zero permits for the head of the queue.
     /// The head's client must repeat a request before the heartbeat expires, or is presumed dead.
     holds: Vec<Hold>,
@@ -283,6 +285,7 @@ impl LockState {
         let reply = match overridden.or(held_limit) {
             Some(current) if current != limit => Reply::LimitMismatch(current),
             _ => {
+                self.has_stored_data = true;
                 self.remove_hold(PAUSE_TICKET);
                 self.resized = (size != limit && size > 0).then_some(Resized { limit, size });
                 if size == 0 {
@@ -426,6 +429,7 @@ impl LockState {
             // A delayed request with a shorter lease must not shorten the hold.
             expires_at = expires_at.max(previous.expires_at);
         }
+        self.has_stored_data = true;
         self.holds.push(Hold { entry, expires_at });
     }
 
