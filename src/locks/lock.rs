@@ -137,6 +137,10 @@ impl Lock {
     /// Acquires the lock, waiting for as long as it is held. Choose this over
     /// [`call`](Lock::call) if the critical section is not one closure.
     ///
+    /// **Do not forget the `?`.** Unlike tokio's `Mutex::lock`, this can fail.
+    /// `let _guard = lock.lock().await;` compiles without a warning, but binds a `Result`, so the code
+    /// after it runs without the lock after an error.
+    ///
     /// **Do not write under a bare guard in a future that can be dropped**, such as a request handler.
     /// That releases the lock while a `COMMIT` may still be on its way. Use
     /// [`Guard::call_to_completion`] there.

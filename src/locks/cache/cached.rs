@@ -41,7 +41,7 @@ use crate::runtime::with_timers;
 /// let price = client.rw_lock("price").cached().max_age(max_age);
 /// assert_eq!(*price.get_with(load_price).await?, 80); // miss
 /// assert_eq!(*price.get_with(load_price).await?, 80); // hit
-/// client.rw_lock("price").write().call_to_completion(|_| update_price()).await?; // in any process
+/// price.write().call_to_completion(|_| update_price()).await?; // in any process
 /// assert_eq!(*price.get_with(load_price).await?, 80); // miss
 /// # Ok(())
 /// # }
@@ -71,6 +71,7 @@ impl<T> Cached<T> {
     ///
     /// Returns [`LoadError::Load`] if the load fails, and [`LoadError::Lock`] if the read lock cannot be
     /// acquired or kept. [`LoadError::is_retryable`] tells whether the latter is temporary.
+    #[doc(alias = "try_get_with")]
     pub fn get_with<E, Fut>(
         &self,
         load: impl FnOnce() -> Fut,
@@ -81,6 +82,18 @@ impl<T> Cached<T> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
     {
         self.core.get_with(&self.options, KEY, load)
+    }
+
+    /// Returns the write lock. Change the data that the load reads within
+    /// [`call_to_completion`](Lock::call_to_completion) on this lock.
+    ///
+    /// Every process drops the value before the work starts, and lookups wait until it has ended. This
+    /// is [`RwLock::write`](crate::RwLock::write) with this handle's [`lease`](Self::lease).
+    ///
+    /// The call can return [`LockError::Interrupted`] although the change is committed, so check the
+    /// data before repeating it.
+    pub fn write(&self) -> Lock {
+        self.options.apply(Lock::new(Kind::Write, [self.core.locks.entry(KEY)]))
     }
 
     /// Like [`get_with`](Self::get_with), for a load that borrows or is not `Send`. It starts no
@@ -165,7 +178,10 @@ impl<T> Cached<T> {
         }
     }
 
-    /// Removes the value from this cache and its clones. The result of a running load is not cached.
+    /// Removes the value **in this process only**, from this cache and its clones. The result of a
+    /// running load is not cached.
+    ///
+    /// To reach every process, change the data under [`write`](Self::write).
     pub fn invalidate(&self) {
         self.core.invalidate(KEY);
     }
@@ -173,6 +189,7 @@ impl<T> Cached<T> {
     /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
     /// that was made without the write lock.
     #[must_use]
+    #[doc(alias = "time_to_live")]
     pub fn max_age(mut self, age: Duration) -> Self {
         self.options.max_age = Some(age);
         self
@@ -202,8 +219,8 @@ impl<T> Cached<T> {
         self
     }
 
-    /// Sets the lease of the read lock, which bounds how long a crashed reader blocks writers. The
-    /// default is that of [`Cache::lease`](crate::Cache::lease).
+    /// Sets the lease of the read lock and of [`write`](Self::write), which bounds how long a crashed
+    /// process blocks the others. The defaults are those of [`Cache::lease`](crate::Cache::lease).
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);
