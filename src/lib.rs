@@ -154,7 +154,7 @@ pub use client::{Client, Config, Connect, Faults};
 pub use error::{ConnectError, LockError, LossReason, Lost, WithError};
 pub use locks::{
     Cache, Cached, CallPath, Detached, Election, Fenced, Guard, Held, KeyedCache, Leader,
-    LoadError, Lock, RwLock, current_slot,
+    LoadError, Lock, RwLock, TupleKey, current_slot,
 };
 pub use owner::Owner;
 pub use protocol::{LockInfo, TicketInfo};
