@@ -18,7 +18,7 @@
 //! | Loading | A writer first waited [`timing::load_limit`] ago, a client lease by default, even if it has left since | Gone. **The load is cancelled** with `TimedOut` |
 //! | Loading | The volume lease ends | Loading, after a pause for a new hold. If the old one is gone, a writer waits, or the backend stays away for a client lease, **the load is cancelled** with `Lost` |
 //! | Loading | The hold itself expires, or the backend forgets it | Gone. **The load is cancelled** with `Lost` |
-//! | Valid | A writer waits, the cache is cleared, or the entry is evicted | Gone: the hold is released |
+//! | Valid | A writer waits, the cache is cleared, or the entry is evicted or exceeds `max_idle` | Gone: the hold is released |
 //! | Valid | The connection is lost | Unconfirmed, until the renewal that its next lookup sends |
 //! | Valid | The volume lease ends | Lapsed |
 //! | Lapsed | A lookup gets a new hold, and finds that the old one still exists | Valid, without a load |

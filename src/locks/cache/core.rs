@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::eviction::Displaced;
 use super::flight::{FlightLeader, Flights, Loaded};
+use super::idle::IdleExpiry;
 use super::metrics::{Metrics, Removal};
 use super::options::Options;
 use super::read_lock::Protection;
@@ -28,6 +29,7 @@ pub struct Core<T> {
     pub refreshes: Refreshes,
     pub ended: Arc<EndedEntries>,
     sweeper: OnceLock<Sweeper>,
+    pub idle_expiry: IdleExpiry<T>,
     pub metrics: Metrics,
     /// The backend has refused the latest read lock, which was logged.
     pub is_refused: AtomicBool,
@@ -67,8 +69,8 @@ pub enum Locks {
     },
 }
 
-/// The task that frees invalidated values.
-struct Sweeper(AbortHandle);
+/// A task that frees values. Dropping this stops it.
+pub struct Sweeper(pub AbortHandle);
 
 impl Locks {
     pub fn entry(&self, key: &str) -> Arc<LockEntry> {
@@ -124,6 +126,7 @@ impl<T> Core<T> {
             refreshes: Refreshes::default(),
             ended,
             sweeper: OnceLock::new(),
+            idle_expiry: IdleExpiry::new(),
             metrics: Metrics::new(label),
             is_refused: AtomicBool::new(false),
             volumes: locks.table().volumes(),

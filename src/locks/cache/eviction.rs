@@ -36,11 +36,16 @@ const SOON_SHARE: u64 = 5;
 /// The most laps that an entry can save up.
 const MAX_HITS: u8 = 7;
 
+/// What a scan for [idle](super::idle) entries adds to [`Usage::activity`].
+const ONE_SCAN: u8 = MAX_HITS + 1;
+
 /// What the queues know about one entry.
 pub struct Usage {
     key_hash: u64,
     weight: u32,
-    hits: AtomicU8,
+    /// The low bits count the hits, and the others the scans since the last one. In one byte, a single
+    /// comparison tells a hit that it need update neither.
+    activity: AtomicU8,
     is_on_probation: AtomicBool,
     /// The key was remembered when this entry was inserted.
     has_returned: AtomicBool,
@@ -100,7 +105,7 @@ impl Usage {
         Self {
             key_hash,
             weight,
-            hits: AtomicU8::new(0),
+            activity: AtomicU8::new(0),
             is_on_probation: AtomicBool::new(false),
             has_returned: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
@@ -109,10 +114,26 @@ impl Usage {
 
     /// Does not write to a popular entry, and may lose one of two concurrent hits.
     pub fn record_hit(&self) {
-        let hits = self.hits.load(Relaxed);
-        if hits < MAX_HITS {
-            self.hits.store(hits + 1, Relaxed);
+        let activity = self.activity.load(Relaxed);
+        if activity != MAX_HITS {
+            self.activity.store(MAX_HITS.min(activity % ONE_SCAN + 1), Relaxed);
         }
+    }
+
+    /// Returns the number of scans since the last hit, including this one.
+    pub fn record_scan(&self) -> u8 {
+        self.activity.fetch_add(ONE_SCAN, Relaxed) / ONE_SCAN + 1
+    }
+
+    fn hits(&self) -> u8 {
+        self.activity.load(Relaxed) % ONE_SCAN
+    }
+
+    /// Gives way to a concurrent hit, whose reset of the scans must not be undone.
+    fn spend_hits(&self, count: u8) {
+        let activity = self.activity.load(Relaxed);
+        let rest = activity - count.min(activity % ONE_SCAN);
+        let _ = self.activity.compare_exchange(activity, rest, Relaxed, Relaxed);
     }
 }
 
@@ -180,7 +201,7 @@ impl<E: AsRef<Usage>> Queues<E> {
     /// Removes an entry that is no longer valid. Being written does not make a key less popular.
     pub fn remove(&mut self, entry: &Arc<E>) {
         let usage = usage_of(entry);
-        if !usage.is_on_probation.load(Relaxed) || usage.hits.load(Relaxed) > 0 {
+        if !usage.is_on_probation.load(Relaxed) || usage.hits() > 0 {
             self.recent.put(usage.key_hash, Readmission::Always);
         }
         self.forget(usage);
@@ -272,7 +293,7 @@ impl<E: AsRef<Usage>> Queues<E> {
                 skipped.push(entry);
                 continue;
             }
-            let (hits, cost) = (usage.hits.load(Relaxed), self.lap_cost(usage));
+            let (hits, cost) = (usage.hits(), self.lap_cost(usage));
             if hits < cost || laps_left == 0 {
                 if is_on_probation {
                     self.remember_evicted(usage);
@@ -283,7 +304,7 @@ impl<E: AsRef<Usage>> Queues<E> {
             if is_on_probation {
                 self.end_probation(usage);
             } else {
-                usage.hits.store(hits - cost, Relaxed);
+                usage.spend_hits(cost);
                 laps_left -= 1;
             }
             self.main.push_back(next);

@@ -70,7 +70,7 @@ impl<T> Entry<T> {
         }
     }
 
-    /// Returns the value, and postpones the entry's eviction.
+    /// Returns the value, and postpones the entry's eviction and idle expiry.
     pub fn hit(&self) -> Arc<T> {
         self.usage.record_hit();
         self.value.clone()
@@ -175,8 +175,24 @@ impl<T> Store<T> {
     }
 
     pub fn remove_where(&self, condition: impl Fn(&Entry<T>) -> bool) -> Vec<Arc<Entry<T>>> {
+        self.remove_from(&self.shards, condition)
+    }
+
+    /// Each step applies `condition` once to the entries of one shard. No lock is held between steps.
+    pub fn remove_by_shard(
+        &self,
+        condition: fn(&Entry<T>) -> bool,
+    ) -> impl Iterator<Item = Vec<Arc<Entry<T>>>> {
+        self.shards.chunks(1).map(move |shard| self.remove_from(shard, condition))
+    }
+
+    fn remove_from(
+        &self,
+        shards: &[Shard<T>],
+        condition: impl Fn(&Entry<T>) -> bool,
+    ) -> Vec<Arc<Entry<T>>> {
         let (mut queues, mut removed) = (self.queues.lock_unpoisoned(), Vec::new());
-        for shard in &self.shards {
+        for shard in shards {
             removed.extend(shard.write().extract_if(|it| condition(&it.0)).map(|it| it.0));
         }
         // The sets' order is random, and would make the order of the releases so too.
