@@ -1,5 +1,5 @@
 //! Reentrant, fair and read/write distributed locks for async Rust, on Redis and Valkey, in the
-//! style of Redisson.
+//! style of Redisson, and an in-memory cache that writers invalidate in every process.
 //!
 //! Waiters are woken through pub/sub, a watchdog renews each lease, and every grant carries a
 //! fencing token. It also runs on PostgreSQL, MySQL, etcd and ZooKeeper, and in memory for tests.
@@ -16,15 +16,30 @@
 //! # async fn main() -> anyhow::Result<()> {
 //! # async fn render_receipt() -> anyhow::Result<()> { Ok(()) }
 //! # async fn charge_card() -> anyhow::Result<()> { Ok(()) }
+//! # async fn run_job() -> anyhow::Result<()> { Ok(()) }
+//! # async fn load_config() -> anyhow::Result<()> { Ok(()) }
+//! # async fn save_config() -> anyhow::Result<()> { Ok(()) }
 //! # async fn select_price(_: u64) -> anyhow::Result<u32> { Ok(80) }
 //! # async fn update_price(_: u64, _: u32) -> anyhow::Result<()> { Ok(()) }
 //! let client = lockwright::Client::connect("memory://").await?; // or redis://127.0.0.1
 //!
 //! // Wait for the lock, run the work, and release. A read is cancelled if the lock is lost.
-//! client.lock("order:42").call(|_| render_receipt()).await?;
+//! let order = client.lock("order:42");
+//! order.call(|_| render_receipt()).await?;
 //!
 //! // A write runs to its end once it has started, even if its caller is dropped.
-//! client.lock("order:42").call_to_completion(|_| charge_card()).await?;
+//! order.call_to_completion(|_| charge_card()).await?;
+//!
+//! // Calls are reentrant: the inner one does not wait for the outer one.
+//! order.call(|_| order.call(|_| render_receipt())).await?;
+//!
+//! // A fair lock serves its waiters in FIFO order, across all hosts.
+//! client.fair_lock("jobs").call_to_completion(|_| run_job()).await?;
+//!
+//! // Readers share a read/write lock, and a writer has it alone.
+//! let config = client.rw_lock("config");
+//! config.read().call(|_| load_config()).await?;
+//! config.write().call_to_completion(|_| save_config()).await?;
 //!
 //! // A cache serves a value from memory until a writer, in any process, locks its key.
 //! let prices = client.cache::<u32>("prices", 10_000).keyed::<u64>();
