@@ -3,8 +3,10 @@
 //! The counts include the three allocations that format the name. The `redis` driver has different
 //! limits, partly because its parser allocates for each reply.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
-use lockwright::{Cache, Client};
+use lockwright::{Cache, Client, TupleKey};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
@@ -186,6 +188,23 @@ fn cache_hit_with_a_typed_key() {
         cache.clone().keyed().get_with(&u64::MAX, load).await.unwrap();
         cache.clone().keyed().get_with(&i128::MIN, load).await.unwrap();
         cache.clone().keyed().get_with(&uuid, load).await.unwrap();
+    });
+    assert_eq!(count, 0);
+}
+
+#[test]
+fn cache_hit_with_a_tuple_key() {
+    let key = TupleKey(("shop:eu".to_owned(), uuid::Uuid::new_v4(), 7, 'a'));
+    let count = allocations_in_memory(async |_, cache| {
+        cache.clone().keyed().get_with(&key, async || anyhow::Ok(1)).await.unwrap();
+    });
+    assert_eq!(count, 0);
+}
+
+#[test]
+fn cache_hit_with_idle_expiry() {
+    let count = allocations_in_memory(async |_, cache| {
+        look_up(&cache.clone().max_idle(Duration::from_secs(3600))).await;
     });
     assert_eq!(count, 0);
 }

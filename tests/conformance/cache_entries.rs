@@ -23,6 +23,20 @@ pub async fn write_invalidates_one_key(backend: &Backend) -> Result {
     Ok(())
 }
 
+pub async fn idle_expiry_releases_the_read_lock(backend: &Backend) -> Result {
+    let client = backend.client().await;
+    let cache = client.cache("c", 2).max_idle(100 * MILLI);
+    cache.get("a", load_of(1)).await?;
+    with_timeout("the expiry", async {
+        while !client.inspect("c:a").await.unwrap().is_empty() {
+            sleep(20 * MILLI).await;
+        }
+    })
+    .await;
+    assert_eq!(*cache.get("a", load_of(2)).await?, 2);
+    Ok(())
+}
+
 pub async fn eviction_releases_the_read_lock(backend: &Backend) -> Result {
     let client = backend.client().await;
     let cache = client.cache("c", 2);

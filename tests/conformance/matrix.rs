@@ -166,6 +166,7 @@ macro_rules! direct_cases {
                 escaped_reader_is_lost_before_a_writer_starts: Caching,
                 write_invalidates_one_key: Caching,
                 eviction_releases_the_read_lock: Caching,
+                idle_expiry_releases_the_read_lock: Caching,
                 idle_cache_gives_way_to_an_upgrade: Caching + RemoteReentry,
                 live_reader_keeps_its_entries_beyond_one_lease: Caching + PerLockLeases,
             ],
@@ -175,6 +176,7 @@ macro_rules! direct_cases {
             ],
             cache_keys: [
                 typed_and_untyped_handles_share_locks: Caching,
+                tuple_keys_are_invalidated_separately: Caching,
             ],
             cache_refresh: [
                 old_hit_returns_at_once_and_reloads: Caching,

@@ -535,4 +535,15 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn laps_and_scans_do_not_change_each_others_counts() {
+        let usage = Usage::new(0, 1);
+        (0..20).for_each(|_| usage.record_hit());
+        assert_eq!((usage.record_scan(), usage.hits()), (1, MAX_HITS));
+        usage.spend_hits(2);
+        assert_eq!((usage.record_scan(), usage.hits()), (2, MAX_HITS - 2));
+        usage.record_hit();
+        assert_eq!((usage.record_scan(), usage.hits()), (1, MAX_HITS - 1));
+    }
 }

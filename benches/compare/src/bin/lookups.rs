@@ -2,7 +2,7 @@
 //!
 //! * `lookups rates` times hits by `u64` and by string key, in interleaved rounds.
 //! * `lookups ratios` prints the hit ratios with mixed weights.
-//! * `lookups hits current|released|typed|moka COUNT` makes that many hits, for callgrind.
+//! * `lookups hits current|released|typed|idle|moka COUNT` makes that many hits, for callgrind.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ async fn main() -> Result<()> {
         ["rates"] => rates().await,
         ["ratios"] => ratios().await,
         ["hits", cache, count] => hits(cache, count.parse()?).await,
-        _ => bail!("usage: lookups rates | ratios | hits current|released|typed|moka COUNT"),
+        _ => bail!("usage: lookups rates | ratios | hits current|released|typed|idle|moka COUNT"),
     }
 }
 
@@ -94,8 +94,9 @@ async fn hits(cache: &str, count: usize) -> Result<()> {
         "current" => plain_hits!(lockwright),
         "released" => plain_hits!(released),
         "typed" => typed_hits(&typed_cache().await?, count).await?,
+        "idle" => typed_hits(&typed_cache().await?.max_idle(LEASE), count).await?,
         "moka" => moka_hits(&moka_cache().await, count).await,
-        _ => bail!("unknown cache {cache:?}: expected current, released, typed or moka"),
+        _ => bail!("unknown cache {cache:?}: expected current, released, typed, idle or moka"),
     }
     Ok(())
 }
