@@ -7,8 +7,8 @@ use std::iter::repeat_with;
 use std::time::Duration;
 
 use super::program::{
-    Action, CLIENTS, Fault, Form, KEYS, LockStep, Lookup, Mode, NAMES, POOL_SIZE, Program, Step,
-    Style, Tag, Target, Task,
+    Action, CLIENTS, Fault, Form, KEYS, LockStep, Lookup, Mode, NAMES, PAIR, POOL_SIZE, Program,
+    Step, Style, Tag, Target, Task, Via,
 };
 use crate::protocol::Kind;
 use crate::{MILLI, SECOND, one_in, pick};
@@ -193,6 +193,7 @@ impl Generator {
         LockStep {
             targets,
             style: pick(&[Call, Call, TryCall, ToCompletion, Guard, Escape, Detach]),
+            via: Via::Name,
             timeout: one_in(5).then(|| duration(&[0, 500, 3000])),
             max_hold: one_in(8).then(|| duration(&[300, 3000])),
             fails_fast: false,
@@ -307,6 +308,35 @@ pub fn tag(steps: &mut [Step]) {
     for_each_lookup(steps, &|lookup| {
         lookup.tag = lookup.tag.or(pick(&[None, Some(Tag::Read), Some(Tag::Change)]));
     });
+}
+
+/// Adds what a port from moka uses: idle expiry, tuple keys, and the other two ways to write a key.
+pub fn port(program: &mut Program) {
+    program.max_idle = (!one_in(4)).then(|| duration(&[0, 1000, 5000]));
+    let key = pick(&[PAIR, pick(&KEYS)]);
+    let lookup = || {
+        let lookup = Action::Lookup(Lookup::new(key, Form::GetWith));
+        Step::new(lookup, [sleep_for(pick(&[1, 100]))])
+    };
+    let pause = Step::new(Action::Sleep(duration(&[50, 1000])), []);
+    let change = in_order([pause, anywhere(write(key, vec![])), lookup()]);
+    program.tasks.push(Task {
+        client: fastrand::usize(..CLIENTS),
+        steps: vec![Step::new(Action::Join, [lookup(), change])],
+    });
+    program.tasks.iter_mut().for_each(|task| write_through_caches(&mut task.steps));
+}
+
+fn write_through_caches(steps: &mut [Step]) {
+    for step in steps {
+        if let Action::Lock(lock) = &mut step.action
+            && lock.style == Style::ToCompletion
+            && matches!(&*lock.targets, [only] if only.kind == Kind::Write)
+        {
+            lock.via = pick(&[Via::Name, Via::Cached, Via::Invalidation]);
+        }
+        write_through_caches(&mut step.body);
+    }
 }
 
 fn change_during_a_refresh() -> Task {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::caller::{Caller, EnclosingLock, OnDrop};
 use super::errors::Call;
 use super::observer::Property;
-use super::program::{Fault, JOB, LockStep, Step, Style, Target};
+use super::program::{Fault, JOB, KEYS, LockStep, Step, Style, Target, Via};
 use crate::error::LockError;
 use crate::locks::{Guard, Held, Lock};
 use crate::owner::Owner;
@@ -44,6 +44,9 @@ impl Caller {
         let _activity = (attempt.record_activity(), self.record_wait());
         let work = |held| attempt.clone().run_callee(held, body.clone());
         let result = match attempt.step.style {
+            _ if attempt.is_invalidation() => {
+                self.commit_and_invalidate(attempt.step.targets[0].name).await
+            }
             Style::Call => lock.call(work).await,
             Style::TryCall => lock.try_call(work).await.map(drop),
             Style::ToCompletion => lock.call_to_completion(work).await,
@@ -112,8 +115,12 @@ impl Caller {
                 step.style = Style::Guard;
             }
         }
-        let lock_on = |Target { name, kind }: &Target| {
-            Lock::new(*kind, [self.process().table.entry(name.to_string())])
+        let lock_on = |Target { name, kind }: &Target| match KEYS.iter().position(|key| key == name)
+        {
+            Some(index) if step.via == Via::Cached => {
+                self.process().caches.lock().unwrap().single[index].write()
+            }
+            _ => Lock::new(*kind, [self.process().table.entry(name.to_string())]),
         };
         let mut lock = match &*step.targets {
             [target] => lock_on(target),
@@ -154,6 +161,13 @@ impl Caller {
 }
 
 impl Attempt {
+    fn is_invalidation(&self) -> bool {
+        let step = &self.step;
+        step.via == Via::Invalidation
+            && step.timeout.or(step.max_hold).is_none()
+            && !step.fails_fast
+    }
+
     fn record_activity(&self) -> OnDrop<impl FnMut() + use<>> {
         let world = self.caller.world.clone();
         let mut names: Vec<_> = self.step.targets.iter().map(|target| target.name).collect();

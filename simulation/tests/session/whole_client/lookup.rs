@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::caller::{Caller, OnDrop};
 use super::errors::{Call, INVALID_KEY, MIN_LOAD_LIMIT};
 use super::observer::{Activity, Change, Property};
-use super::program::{ABSENT, Fault, Form, INVALID, KEYS, Lookup, Mode, Step, Tag, Target};
+use super::program::{ABSENT, Fault, Form, INVALID, KEYS, Lookup, Mode, PAIR, Step, Tag, Target};
 use crate::engine::CallStack;
 use crate::error::LockError;
-use crate::locks::LoadError;
+use crate::locks::{LoadError, TupleKey};
 use crate::protocol::Kind;
 
 /// How long a lookup may wait behind one that is no longer polled, and for its own requests.
@@ -106,6 +106,10 @@ impl Caller {
         };
         let result = match lookup.form {
             Form::Get => keyed.get(key, load()).await.map(only),
+            Form::GetWith if name == PAIR => {
+                let parts = TupleKey(('t', 1));
+                keyed.clone().keyed().get_with(&parts, load).await.map(only).map_err(unshared)
+            }
             Form::GetWith => keyed.get_with(key, load).await.map(only).map_err(unshared),
             Form::Single => single.unwrap().get_with(load).await.map(only).map_err(unshared),
             Form::Many(_) | Form::Page(..) => {
@@ -168,6 +172,23 @@ impl Caller {
             let row = observer.row(name);
             row.imported = row.imported.max(value);
         }
+    }
+
+    pub async fn commit_and_invalidate(&self, name: &'static str) -> Result<(), LockError> {
+        self.event("commits without a lock", name);
+        self.world.observer().row(name).value += 1;
+        let value = self.world.observer().row(name).value;
+        let cache = self.process().caches.lock().unwrap().keyed.clone();
+        let result = cache.invalidate_everywhere(key_of(name)).await;
+        let mut observer = self.world.observer();
+        let row = observer.row(name);
+        match result {
+            Ok(()) => row.visible = row.visible.max(value),
+            // As after any write, the library acquires the lock again in the background.
+            Err(LockError::Interrupted { .. }) => row.locks.started += 1,
+            Err(_) => {}
+        }
+        result
     }
 
     pub fn invalidate(&self, name: &str) {

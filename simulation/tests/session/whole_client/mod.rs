@@ -21,6 +21,7 @@ mod coverage;
 mod cycles;
 mod errors;
 mod generator;
+mod idle;
 mod locking;
 mod lookup;
 mod observer;
@@ -36,6 +37,7 @@ mod world;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::sync::Arc;
 
 use simulation::seeds;
@@ -100,9 +102,8 @@ fn generate_steps(seed: u64) -> Program {
     program
 }
 
-#[test]
-fn programs_are_safe_and_make_progress() {
-    let (seeds, coverage) = (seeds(DEFAULT_PROGRAMS), Arc::<Coverage>::default());
+fn check_programs(seeds: Range<u64>, generate: fn(u64) -> Program) -> Arc<Coverage> {
+    let coverage = Arc::<Coverage>::default();
     let _counting = coverage.install();
     let run = |seed, program: &Program| {
         let earlier = coverage.cycle_warnings();
@@ -114,7 +115,7 @@ fn programs_are_safe_and_make_progress() {
     };
     println!("seeds {seeds:?}");
     let mut failures = BTreeMap::<_, usize>::new();
-    for seed in seeds.clone() {
+    for seed in seeds {
         let program = generate(seed);
         let Err(violation) = run(seed, &program) else {
             continue;
@@ -132,6 +133,13 @@ fn programs_are_safe_and_make_progress() {
         }
     }
     assert!(failures.is_empty(), "failed programs: {failures:?}");
+    coverage
+}
+
+#[test]
+fn programs_are_safe_and_make_progress() {
+    let seeds = seeds(DEFAULT_PROGRAMS);
+    let coverage = check_programs(seeds.clone(), generate);
     for (branch, count) in coverage.counts() {
         println!("{count:9} times: {branch}");
         let is_full_sample = seeds.end - seeds.start >= DEFAULT_PROGRAMS;
@@ -140,6 +148,21 @@ fn programs_are_safe_and_make_progress() {
             "no program reaches {branch:?}"
         );
     }
+}
+
+/// These have no steady traffic, whose bounds assume that caches keep their values.
+#[test]
+fn ported_programs_are_safe_and_free_idle_entries() {
+    check_programs(seeds(300), |seed| {
+        fastrand::seed(seed);
+        let mut program = generator::generate();
+        if one_in(3) {
+            generator::refresh(&mut program);
+        }
+        program.shards = pick(&[1, 1, 2]);
+        generator::port(&mut program);
+        program
+    });
 }
 
 #[test]

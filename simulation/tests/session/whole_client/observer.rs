@@ -18,6 +18,7 @@ pub enum Property {
     Freshness,
     OneRefreshPerKey,
     WeightIsBounded,
+    IdleEntriesExpire,
     OneSuccessPerSlot,
     /// Each error has a cause that the manual gives.
     DocumentedError,
@@ -66,7 +67,8 @@ struct Section {
 #[derive(Default)]
 pub struct Row {
     pub value: u64,
-    /// The latest value that was committed under the write lock, which every lookup must see.
+    /// The latest value that was committed under the write lock or invalidated everywhere, which
+    /// every lookup must see.
     pub visible: u64,
     /// The latest value before a `clear_everywhere` that has returned, which a keyed cache must see.
     pub imported: u64,

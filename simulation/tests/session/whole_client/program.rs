@@ -22,6 +22,9 @@ pub const KEYS: [&str; 3] = ["c:x", "c:y", "c:z"];
 pub static ROWS: LazyLock<Vec<&str>> =
     LazyLock::new(|| (0..60).map(|row| &*format!("c:r{row:02}").leak()).collect());
 
+/// A key that `get_with` looks up as a `TupleKey`.
+pub const PAIR: &str = "c:t:1";
+
 /// A key that loads leave out, and one that makes them fail.
 pub const ABSENT: &str = "c:absent";
 pub const INVALID: &str = "c:invalid";
@@ -36,6 +39,7 @@ pub struct Program {
     pub cache_capacity: usize,
     pub cache_weight: Option<u64>,
     pub cache_lease: Option<Duration>,
+    pub max_idle: Option<Duration>,
     pub keeps_free: bool,
     pub backoff_threshold: NonZeroU32,
     pub round_trips: [Duration; CLIENTS],
@@ -110,12 +114,24 @@ pub struct LockStep {
     /// Sorted by name.
     pub targets: Vec<Target>,
     pub style: Style,
+    pub via: Via,
     pub timeout: Option<Duration>,
     pub max_hold: Option<Duration>,
     pub fails_fast: bool,
     pub reports_position: bool,
     /// The longest wait that the work ahead of it explains.
     pub bound: Option<Duration>,
+}
+
+/// How a step reaches its lock. All but the first are for the write of one key.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Via {
+    Name,
+    /// `Cached::write`.
+    Cached,
+    /// The step commits without the lock and calls `invalidate_everywhere`, instead of running its body.
+    /// That takes no options, so a step that has any is an ordinary write.
+    Invalidation,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -227,6 +243,7 @@ impl Program {
             cache_capacity: 64,
             cache_weight: None,
             cache_lease: None,
+            max_idle: None,
             keeps_free: false,
             backoff_threshold: BACKOFF_THRESHOLD,
             round_trips: [Duration::ZERO; CLIENTS],
@@ -266,6 +283,7 @@ impl LockStep {
         Self {
             targets: vec![Target { name, kind }],
             style,
+            via: Via::Name,
             timeout: None,
             max_hold: None,
             fails_fast: false,

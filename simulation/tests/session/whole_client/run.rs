@@ -28,6 +28,9 @@ pub async fn run(seed: u64, program: &Program) -> Result<u64, Violation> {
     fastrand::seed(seed);
     let fault = program.tasks.iter().find_map(|it| find_fault(&it.steps));
     let world = World::new(program, fault);
+    if let Some(limit) = program.max_idle {
+        set_max_idle(&world, limit);
+    }
     let (mut healthy, mut hung) = (Vec::new(), Vec::new());
     for task in &program.tasks {
         let fault = find_fault(&task.steps);
@@ -56,6 +59,9 @@ pub async fn run(seed: u64, program: &Program) -> Result<u64, Violation> {
         let parked = take(&mut *world.parked.lock().unwrap());
         drop(parked);
         finish(hung).await;
+        if let Some(limit) = program.max_idle {
+            check_that_idle_entries_expire(&world, limit, bound).await;
+        }
         check_that_nothing_is_left(&world, bound).await;
     }
     // They refer to the world.
@@ -108,6 +114,27 @@ fn slow_lookups(steps: &[Step]) -> u32 {
         _ => slow_lookups(&step.body),
     };
     steps.iter().map(of_step).sum()
+}
+
+fn set_max_idle(world: &World, limit: Duration) {
+    for client in &world.clients {
+        let keyed = &mut client.caches.lock().unwrap().keyed;
+        *keyed = keyed.clone().max_idle(limit);
+    }
+}
+
+async fn check_that_idle_entries_expire(world: &Arc<World>, limit: Duration, bound: Duration) {
+    // The program may have replaced some caches, and its loads may still be running.
+    set_max_idle(world, limit);
+    let has_ended = eventually(bound, || Arc::strong_count(world) == 1).await;
+    let detail = || "a load or write never ends".to_owned();
+    world.observer().check(Property::TasksFinish, has_ended, detail);
+    sleep(limit + limit / 2 + SECOND).await;
+    for client in world.clients.iter().filter(|it| it.state.get().close_called_at.is_none()) {
+        let count = client.caches.lock().unwrap().keyed.entry_count();
+        let detail = || format!("{} keeps {count} idle entries", client.id);
+        world.observer().check(Property::IdleEntriesExpire, count == 0, detail);
+    }
 }
 
 async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
