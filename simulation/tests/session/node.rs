@@ -12,8 +12,9 @@ use simulation::server::{OutOfMemory, Server};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::capabilities::{Deployment, Setup, Wakeups};
 use crate::protocol::timing::BACKOFF_THRESHOLD;
-use crate::protocol::{Event, LockInfo, LostWrites, Request, codec};
+use crate::protocol::{Capabilities, Event, LockInfo, LostWrites, Request, codec};
 use crate::scripts::{
     FENCED_SCRIPT, HGETALL_SCRIPT, INSPECT_SCRIPT, QUEUE_PTTL_SCRIPT, ScriptCall, decode_event,
     take_messages,
@@ -21,7 +22,20 @@ use crate::scripts::{
 use crate::uneven::{Delay, Pauses, QUOTA_PERIOD};
 use crate::{MILLI, SECOND, one_in, pick, trace, up_to};
 
+/// The default setup: one primary at a time, which can fail over.
+pub const SENTINEL: Setup = Setup {
+    deployment: Deployment::Sentinel,
+    wakeups: Wakeups::Events,
+    keeps_receipts: true,
+};
+
+pub const CLUSTER: Setup = Setup {
+    deployment: Deployment::Cluster,
+    ..SENTINEL
+};
+
 pub struct Node {
+    pub capabilities: Capabilities,
     server: Mutex<Server>,
     script: String,
     started: Instant,
@@ -93,7 +107,12 @@ impl Stops {
 
 impl Node {
     pub fn new(script: &str) -> Arc<Self> {
+        Self::with_capabilities(script, SENTINEL.capabilities())
+    }
+
+    pub fn with_capabilities(script: &str, capabilities: Capabilities) -> Arc<Self> {
         Arc::new(Self {
+            capabilities,
             server: Mutex::default(),
             script: script.to_owned(),
             started: Instant::now(),

@@ -16,35 +16,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
 use crate::node::{Connection, EventInFlight, Node};
-use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Feature, FencedWrite, LockInfo, Operation,
-    Reply, Request, Result, codec,
+    Backend, BackendError, BackendHandle, Capabilities, FencedWrite, LockInfo, Operation, Reply,
+    Request, Result, codec,
 };
 use crate::scripts::ScriptCall;
 use crate::{SECOND, one_in, up_to};
-
-const FEATURES: &[Feature] = &[
-    Feature::Semaphores,
-    Feature::FairRwLocks,
-    Feature::CountingSemaphores,
-    Feature::KeptHolds,
-    Feature::RemoteReentry,
-    Feature::Assign,
-    Feature::PerLockLeases,
-    Feature::Transfer,
-    Feature::Resize,
-    Feature::ContentionEvents,
-    Feature::FencedValues,
-];
-
-pub const CAPABILITIES: Capabilities = Capabilities {
-    backoff_threshold: Some(BACKOFF_THRESHOLD),
-    can_change_primary: true,
-    keeps_receipts: true,
-    restores_positions: true,
-    ..Capabilities::new("simulated", FEATURES)
-};
 
 struct SimulatedBackend {
     node: Arc<Node>,
@@ -228,8 +205,10 @@ impl SimulatedBackend {
 impl Backend for SimulatedBackend {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
+            // This network forms its own batches, of any requests that are in flight together.
+            renewal_batch_size: 1,
             backoff_threshold: Some(*self.node.backoff_threshold.lock().unwrap()),
-            ..CAPABILITIES
+            ..self.node.capabilities
         }
     }
 

@@ -25,11 +25,13 @@
 //! | `polling` | The mode for servers that shard pub/sub |
 //! | `error`, `keys`, `scripts` | Error classes, key names, Lua sources |
 //! | `lineage` | Notices a failover, and tells which writes it may have lost |
+//! | `capabilities` | What each setup supports |
 //! | `lock_script` | Joins the parts of the lock script |
 //! | `advice`, `token_scale`, `voters` | Suggested URLs, token conversion, Redlock server identity |
 
 mod advice;
 mod batch;
+mod capabilities;
 mod cluster;
 mod cluster_state;
 pub mod config;
@@ -72,6 +74,7 @@ use futures_util::FutureExt;
 use tokio::sync::mpsc::unbounded_channel;
 
 use self::batch::{Batcher, Executor, LockCommand, OperationNames};
+use self::capabilities::{Deployment, Setup, Wakeups};
 use self::config::{Discovery, ServerConfig};
 use self::connection::Listener;
 use self::contended::Subscriber;
@@ -85,38 +88,13 @@ use self::token_scale::TokenScale;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
-use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Check, Closer, Feature, FencedWrite,
-    LockInfo, Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
+    Backend, BackendError, BackendHandle, Capabilities, Check, Closer, FencedWrite, LockInfo,
+    Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
 };
 use crate::runtime;
 use crate::runtime::join_all;
 use crate::url::{Topology, Transport, Url};
-
-const FEATURES: &[Feature] = &[
-    Feature::Semaphores,
-    Feature::FairRwLocks,
-    Feature::CountingSemaphores,
-    Feature::FencedValues,
-    Feature::KeptHolds,
-    Feature::RemoteReentry,
-    Feature::Assign,
-    Feature::PerLockLeases,
-    Feature::Transfer,
-    Feature::Resize,
-    Feature::FencedDelete,
-    // Must stay last: polling mode omits it.
-    Feature::ContentionEvents,
-];
-
-const CAPABILITIES: Capabilities = Capabilities {
-    // Small enough that one script call does not block the server for long.
-    renewal_batch_size: 20,
-    backoff_threshold: Some(BACKOFF_THRESHOLD),
-    restores_positions: true,
-    ..Capabilities::new("Redis", FEATURES)
-};
 
 /// The largest fenced value, in bytes, that is read on the subscribed connection. By default, the
 /// server closes that connection when 32 MB of replies are pending.
@@ -273,24 +251,20 @@ impl RedisBackend {
 #[async_trait]
 impl Backend for RedisBackend {
     fn capabilities(&self) -> Capabilities {
-        let needs_polling = self.polling.is_enabled();
-        let mut capabilities = Capabilities {
-            needs_polling,
+        let setup = Setup {
+            deployment: match self.config.discovery {
+                Discovery::Direct => Deployment::Standalone,
+                Discovery::Sentinel { .. } => Deployment::Sentinel,
+                Discovery::Cluster { .. } => Deployment::Cluster,
+            },
+            wakeups: match self.polling.is_enabled() {
+                true => Wakeups::Polling,
+                false => Wakeups::Events,
+            },
             // A release does not wait for the replicas, so it cannot confirm that they have the hold.
             keeps_receipts: self.config.replicas == 0 && !self.receipts.was_denied(),
-            can_change_primary: !matches!(self.config.discovery, Discovery::Direct),
-            is_sharded: matches!(*self.router, Router::Cluster(_)),
-            ..CAPABILITIES
         };
-        if !self.router.allows_multi_key_calls() {
-            capabilities.renewal_batch_size = 1;
-            capabilities.prefers_relaxed_rechecks = !needs_polling;
-        }
-        if needs_polling && let [others @ .., Feature::ContentionEvents] = capabilities.features {
-            capabilities.name = "polling Redis";
-            capabilities.features = others;
-        }
-        capabilities
+        setup.capabilities()
     }
 
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {

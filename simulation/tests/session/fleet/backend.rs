@@ -18,18 +18,17 @@ use super::listings::ListingGate;
 use super::server::Command;
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
+use crate::node::SENTINEL;
 use crate::protocol::{
     Backend, BackendError, Capabilities, FencedWrite, LockInfo, Operation, Reply, Request, Result,
     codec,
 };
 use crate::scripts::{FENCED_SCRIPT, INSPECT_SCRIPT, QUEUE_PTTL_SCRIPT, ScriptCall};
-use crate::transport::CAPABILITIES;
 
 const HAS_RECEIPT_SCRIPT: &str =
     "return redis.call('HMGET', KEYS[1], 'number')[1] == ARGV[1]:match(':(%d*)') and 1 or 0";
 
 const MAX_BATCH: usize = 64;
-const RENEWAL_BATCH: usize = 20;
 
 pub struct BatchingBackend {
     connection: Arc<Connection>,
@@ -147,10 +146,7 @@ fn decode(lines: &Result<Vec<String>>, index: usize, request: &Request) -> Resul
 #[async_trait]
 impl Backend for BatchingBackend {
     fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            renewal_batch_size: RENEWAL_BATCH,
-            ..CAPABILITIES
-        }
+        SENTINEL.capabilities()
     }
 
     fn clock(&self) -> Clock {

@@ -15,7 +15,7 @@ use super::program::{CLIENTS, Fault, KEYS, Mode, Program};
 use super::signal::Signal;
 use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig};
 use crate::locks::{Cache, Cached};
-use crate::node::Node;
+use crate::node::{CLUSTER, Node, SENTINEL};
 use crate::{SECOND, shards, transport};
 
 pub const UNAVAILABLE_AFTER: Duration = Duration::from_secs(4);
@@ -99,7 +99,13 @@ impl Caches {
 
 impl World {
     pub fn new(program: &Program, fault: Option<Fault>) -> Arc<Self> {
-        let nodes = Vec::from_iter((0..program.shards).map(|_| Node::new(LOCK_SCRIPT)));
+        let setup = if program.shards > 1 {
+            CLUSTER
+        } else {
+            SENTINEL
+        };
+        let start_node = |_| Node::with_capabilities(LOCK_SCRIPT, setup.capabilities());
+        let nodes = Vec::from_iter((0..program.shards).map(start_node));
         for node in &nodes {
             node.heal();
             node.set_delay(program.delay);
