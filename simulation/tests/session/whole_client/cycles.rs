@@ -3,6 +3,8 @@
 //! The other programs give each lock that is out of order a timeout. These recursions have none, so
 //! many of them hang.
 
+mod overtaking;
+
 use std::iter::repeat_with;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,6 +15,7 @@ use simulation::seeds;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use self::overtaking::Overtaking;
 use super::coverage::Coverage;
 use super::program::Target;
 use crate::fleet::{Client, FAR, Fleet, NEAR, Outcome};
@@ -59,6 +62,8 @@ struct Call {
 enum Ending {
     Quiet,
     FalseAlarm,
+    /// It has warned, and ended after a reader had passed a writer. See [`overtaking`].
+    BrokenCycle,
     LoggedHang,
     SilentHang,
 }
@@ -87,9 +92,7 @@ impl Program {
         ];
         let (round_trip, clients) = (pick(&[NEAR, NEAR, FAR]), fastrand::usize(1..=3));
         let disturbance = one_in(3).then(|| pick(&disturbances));
-        // A disturbance can let a reader pass a queued writer, and so end a real cycle.
-        let weakest = disturbance.map_or(Kind::Read, |_| Kind::Write);
-        let task = || Call::generate(pick(&[1, 2, 2, 3]), max_callees, weakest);
+        let task = || Call::generate(pick(&[1, 2, 2, 3]), max_callees);
         Self {
             round_trip,
             clients,
@@ -99,12 +102,14 @@ impl Program {
     }
 
     #[tokio::main(flavor = "current_thread", start_paused = true)]
-    async fn run(&self, log: &Coverage) -> Ending {
+    async fn run(&self, log: &Arc<Coverage>) -> Ending {
         let (fleet, earlier) = (Fleet::new(self.round_trip), log.cycle_warnings());
         let (clients, busy) = (fleet.clients(self.clients), Arc::new(Instant::now().into()));
         let (busy, mut tasks) = (BusyUntil(busy), JoinSet::new());
+        let outage_end = self.disturbance.map(|it| Instant::now() + it.delay() + OUTAGE);
+        let overtaking = Overtaking::new(outage_end, log);
         for (task, client) in self.tasks.iter().zip(clients.iter().cycle()) {
-            tasks.spawn(task.clone().run(client.clone(), busy.clone()));
+            tasks.spawn(task.clone().run(client.clone(), busy.clone(), overtaking.clone()));
         }
         if let Some(disturbance) = self.disturbance {
             disturbance.strike(&fleet).await;
@@ -119,8 +124,9 @@ impl Program {
             }
         }
         let ending = match tasks.is_empty() {
-            true if log.cycle_warnings() > earlier => Ending::FalseAlarm,
-            true => Ending::Quiet,
+            true if log.cycle_warnings() == earlier => Ending::Quiet,
+            true if overtaking.excuses_every_warning() => Ending::BrokenCycle,
+            true => Ending::FalseAlarm,
             false if is_logged_in_time => Ending::LoggedHang,
             false => Ending::SilentHang,
         };
@@ -131,6 +137,11 @@ impl Program {
 }
 
 impl Disturbance {
+    fn delay(self) -> Duration {
+        let (Self::Reconnect { after } | Self::Stall { after }) = self;
+        after
+    }
+
     async fn strike(self, fleet: &Fleet) {
         match self {
             Self::Reconnect { after } => sleep(after).then(|()| fleet.reconnect(OUTAGE)).await,
@@ -144,11 +155,11 @@ impl Disturbance {
 }
 
 impl Call {
-    fn generate(depth: u32, max_callees: usize, weakest: Kind) -> Self {
+    fn generate(depth: u32, max_callees: usize) -> Self {
         let target = || {
             let name = pick(&["a", "b", "c", "rw", "rw"]);
             let kind = match name {
-                "rw" => pick(&[weakest, Kind::Write]),
+                "rw" => pick(&[Kind::Read, Kind::Write]),
                 "c" => Kind::Fair,
                 _ => Kind::Exclusive,
             };
@@ -164,22 +175,28 @@ impl Call {
             targets,
             is_write: fastrand::bool(),
             work: pick(&[1, 300, 3000, 12_000]) * MILLI,
-            callees: repeat_with(|| Self::generate(depth - 1, max_callees, weakest))
-                .take(callees)
-                .collect(),
+            callees: repeat_with(|| Self::generate(depth - 1, max_callees)).take(callees).collect(),
         }
     }
 
     /// A callee that writes within a read lock fails, and its caller goes on.
-    fn run(self, client: Client, busy: BusyUntil) -> BoxFuture<'static, Outcome> {
+    fn run(
+        self,
+        client: Client,
+        busy: BusyUntil,
+        overtaking: Arc<Overtaking>,
+    ) -> BoxFuture<'static, Outcome> {
         let lock = match &*self.targets {
             [target] => client.lock(target.kind, target.name),
             targets => Lock::all(targets.iter().map(|it| client.lock(it.kind, it.name))),
         };
+        let waiter = overtaking.wait(&self.targets);
         let work = async move {
+            overtaking.enter(waiter);
             busy.extend(self.work);
             sleep(self.work).await;
-            join_all(self.callees.into_iter().map(|it| it.run(client.clone(), busy.clone()))).await;
+            let run = |callee: Self| callee.run(client.clone(), busy.clone(), overtaking.clone());
+            join_all(self.callees.into_iter().map(run)).await;
             Ok(())
         };
         match self.is_write {
@@ -193,24 +210,57 @@ impl Call {
 fn program_warns_if_and_only_if_it_hangs() {
     let (seeds, log) = (seeds(DEFAULT_PROGRAMS), Arc::<Coverage>::default());
     let _counting = log.install();
-    let (mut quiet, mut logged, mut failed) = (0, 0, Vec::new());
+    let (mut quiet, mut logged, mut excused, mut failed) = (0, 0, 0, Vec::new());
     for seed in seeds.clone() {
         fastrand::seed(seed);
         let program = Program::generate();
         match program.run(&log) {
             Ending::Quiet => quiet += 1,
             Ending::LoggedHang => logged += 1,
+            Ending::BrokenCycle => excused += 1,
             ending @ (Ending::FalseAlarm | Ending::SilentHang) => {
                 println!("LOCKWRIGHT_SEED={seed} {ending:?} {program:?}");
                 failed.push(seed);
             }
         }
     }
-    println!("seeds {seeds:?}: {quiet} end quietly, and {logged} hang with a warning");
+    println!("seeds {seeds:?}: {quiet} end quietly, {logged} hang and warn, {excused} are excused");
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
     let is_full_sample = seeds.end - seeds.start >= DEFAULT_PROGRAMS;
     assert!(
         quiet.min(logged) >= DEFAULT_PROGRAMS / 10 || !is_full_sample,
         "too few programs end, or too few hang"
     );
+    assert!(
+        excused <= quiet / 25 || !is_full_sample,
+        "too many warnings are excused"
+    );
+}
+
+/// Few generated programs need this excuse.
+#[test]
+fn outage_ends_a_cycle_through_a_queued_writer() {
+    let call = |name, kind, work, callees| Call {
+        targets: vec![Target { name, kind }],
+        is_write: false,
+        work,
+        callees,
+    };
+    let callee = |name, kind| vec![call(name, kind, MILLI, Vec::new())];
+    let mut program = Program {
+        round_trip: NEAR,
+        clients: 3,
+        disturbance: None,
+        tasks: vec![
+            call("rw", Kind::Read, SECOND, callee("a", Kind::Exclusive)),
+            call("a", Kind::Exclusive, SECOND, callee("rw", Kind::Read)),
+            call("b", Kind::Exclusive, SECOND / 2, callee("rw", Kind::Write)),
+        ],
+    };
+    let log = Arc::<Coverage>::default();
+    let _counting = log.install();
+    fastrand::seed(0);
+    assert_eq!(program.run(&log), Ending::LoggedHang);
+    program.disturbance = Some(Disturbance::Reconnect { after: 20 * SECOND });
+    assert_eq!(program.run(&log), Ending::BrokenCycle);
 }
