@@ -62,6 +62,8 @@ pub struct Capabilities {
     pub needs_polling: bool,
     /// Each name's recheck costs a request, and `Request::is_relaxed` is honored.
     pub prefers_relaxed_rechecks: bool,
+    /// On such a backend, a client relaxes its rechecks while it waits for more names than this.
+    pub max_names_at_full_rate: usize,
     /// How many waiters at the front of a queue always recheck, or `None` if all do. The others poll
     /// `Backend::queue_idle_time`, so any waiter's request must serve the whole queue.
     pub backoff_threshold: Option<NonZeroU32>,
@@ -90,6 +92,8 @@ impl Capabilities {
             ticket_alphabet: TicketAlphabet::Base64,
             needs_polling: false,
             prefers_relaxed_rechecks: false,
+            // At the default interval, they cause about 400 requests a second.
+            max_names_at_full_rate: 600,
             backoff_threshold: None,
             event_delay: Duration::ZERO,
             repeats_contention_events: true,

@@ -34,6 +34,13 @@ pub const CLUSTER: Setup = Setup {
     ..SENTINEL
 };
 
+pub const POLLING: Setup = Setup {
+    wakeups: Wakeups::Polling,
+    ..SENTINEL
+};
+
+const POLLING_PRELUDE: &str = include_str!("../../../lua/polling.v2.lua");
+
 pub struct Node {
     pub capabilities: Capabilities,
     server: Mutex<Server>,
@@ -114,7 +121,10 @@ impl Node {
         Arc::new(Self {
             capabilities,
             server: Mutex::default(),
-            script: script.to_owned(),
+            script: match capabilities.needs_polling {
+                true => [POLLING_PRELUDE, script].concat(),
+                false => script.to_owned(),
+            },
             started: Instant::now(),
             connections: Mutex::default(),
             faults_enabled: AtomicBool::new(true),

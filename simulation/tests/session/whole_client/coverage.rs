@@ -9,7 +9,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::set_default;
 use tracing::{Dispatch, Event, Metadata, Subscriber};
 
-/// A part of each branch's message.
+/// The branches that the generated programs have to reach.
 const BRANCHES: [&str; 19] = [
     "reusing a lapsed entry",
     "a load continues under new read locks",
@@ -35,13 +35,35 @@ const BRANCHES: [&str; 19] = [
 /// A part of the warning for a cycle of calls.
 const CYCLE_WARNING: &str = "nest locks in one order";
 
-#[derive(Default)]
 pub struct Coverage {
-    branches: [AtomicU64; BRANCHES.len()],
+    branches: Vec<Branch>,
     cycle_warnings: AtomicU64,
 }
 
+struct Branch {
+    /// A part of its message.
+    text: &'static str,
+    count: AtomicU64,
+}
+
+impl Default for Coverage {
+    fn default() -> Self {
+        Self::of(&BRANCHES)
+    }
+}
+
 impl Coverage {
+    pub fn of(branches: &[&'static str]) -> Self {
+        let branch = |&text| Branch {
+            text,
+            count: AtomicU64::new(0),
+        };
+        Self {
+            branches: branches.iter().map(branch).collect(),
+            cycle_warnings: AtomicU64::new(0),
+        }
+    }
+
     /// Counts the events of this thread, until the result is dropped.
     pub fn install(self: &Arc<Self>) -> impl Sized + use<> {
         // With only one subscriber, tracing lets the thread that first reaches an event disable it for all.
@@ -53,7 +75,7 @@ impl Coverage {
     }
 
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        BRANCHES.into_iter().zip(self.branches.iter().map(|count| count.load(Relaxed)))
+        self.branches.iter().map(|it| (it.text, it.count.load(Relaxed)))
     }
 }
 
@@ -61,8 +83,8 @@ impl Visit for &Coverage {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         if field.name() == "message" {
             let message = format!("{value:?}");
-            if let Some(index) = BRANCHES.iter().position(|branch| message.contains(branch)) {
-                self.branches[index].fetch_add(1, Relaxed);
+            if let Some(branch) = self.branches.iter().find(|it| message.contains(it.text)) {
+                branch.count.fetch_add(1, Relaxed);
             } else if message.contains(CYCLE_WARNING) {
                 self.cycle_warnings.fetch_add(1, Relaxed);
             }

@@ -1,8 +1,8 @@
 //! A fair waiter is not passed by a later one, even if the server has lost the queue.
 //!
 //! Jobs queue one by one behind a gate, and one fault strikes while they run. The only jobs that may be
-//! passed are those of the manual's exceptions that can occur here: their runner is still away.
-//! The queue must also keep moving.
+//! passed are those of the manual's exceptions that can occur here: their runner is still away, or it
+//! has relaxed its rechecks and has yet to notice a flush. The queue must also keep moving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -16,22 +16,68 @@ use simulation::{LOCK_SCRIPT, seeds};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::coverage::Coverage;
 use crate::engine::{LockTable, RETRY_DELAY};
 use crate::error::LockError;
 use crate::history::connect;
 use crate::locks::Lock;
-use crate::node::Node;
-use crate::protocol::timing::{GRACE_PERIOD, RECHECK_INTERVAL};
-use crate::protocol::{HANDOFF_LEASE, Kind};
+use crate::node::{CLUSTER, Node, POLLING, SENTINEL};
+use crate::protocol::timing::{GRACE_PERIOD, RECHECK_INTERVAL, RELAXED_RECHECK_INTERVAL};
+use crate::protocol::{Capabilities, HANDOFF_LEASE, Kind};
 use crate::uneven::Delay;
 use crate::{MILLI, SECOND, one_in, pick, up_to};
 
-const DEFAULT_SCENARIOS: u64 = 240;
+/// In a full sample, each fault must leave this share of the jobs without an excuse for being passed.
+const MIN_BOUND_PERCENT: usize = 50;
 const LEASE: Duration = Duration::from_secs(30);
 /// After an outage, the clients reconnect within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
 
 type Keys = BTreeMap<String, Entry>;
+
+/// How the waiters repeat their requests.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Rechecks {
+    Regular,
+    /// As on a cluster, in clients that wait for very many names.
+    Relaxed,
+    Polling,
+}
+
+impl Rechecks {
+    fn capabilities(self) -> Capabilities {
+        match self {
+            Self::Regular => SENTINEL.capabilities(),
+            Self::Relaxed => Capabilities {
+                max_names_at_full_rate: 0,
+                ..CLUSTER.capabilities()
+            },
+            Self::Polling => POLLING.capabilities(),
+        }
+    }
+
+    fn longest_interval(self) -> Duration {
+        match self {
+            Self::Regular | Self::Polling => RECHECK_INTERVAL,
+            Self::Relaxed => RELAXED_RECHECK_INTERVAL,
+        }
+    }
+
+    /// A client that polls is not told of the finished jobs in an old snapshot. Each of their holds
+    /// expires and evicts that client's waiters, which return to their positions only once.
+    fn keeps_order_through(self, fault: Fault) -> bool {
+        self != Self::Polling || fault != Fault::Outage(Data::OldSnapshot)
+    }
+
+    /// Returns a part of the message that shows such a recheck.
+    fn branch(self) -> &'static str {
+        match self {
+            Self::Regular => "a waiter backs off",
+            Self::Relaxed => "a relaxed recheck is due",
+            Self::Polling => "a waiter polls",
+        }
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Primitive {
@@ -80,6 +126,7 @@ struct Site {
     node: Arc<Node>,
     runners: Vec<Arc<LockTable>>,
     primitive: Primitive,
+    rechecks: Rechecks,
     delay: Delay,
     /// In the order in which they have queued.
     jobs: Arc<Mutex<Vec<Job>>>,
@@ -97,15 +144,44 @@ struct Aftermath {
     max_idle: Duration,
 }
 
+impl Aftermath {
+    /// Returns whether a later job that starts at `start` may pass `job`.
+    fn excuses(&self, job: &Job, start: Instant) -> bool {
+        self.excused.contains(&job.runner) && start < self.excused_until
+    }
+}
+
+/// How much of the order was checked.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    /// The jobs that had not started before the fault.
+    waiting: usize,
+    /// Those among them that had no excuse for being passed when their turn came.
+    bound: usize,
+}
+
+impl Tally {
+    fn add(&mut self, jobs: &[Job], aftermath: &Aftermath) {
+        for job in jobs {
+            if job.started.is_none_or(|start| start >= aftermath.retries.start) {
+                self.waiting += 1;
+                self.bound +=
+                    usize::from(job.started.is_some_and(|it| !aftermath.excuses(job, it)));
+            }
+        }
+    }
+}
+
 impl Site {
-    fn new(primitive: Primitive, runners: usize) -> Self {
-        let node = Node::new(LOCK_SCRIPT);
+    fn new(primitive: Primitive, rechecks: Rechecks, runners: usize) -> Self {
+        let node = Node::with_capabilities(LOCK_SCRIPT, rechecks.capabilities());
         node.heal();
         let nodes = [node.clone()];
         Self {
             runners: (0..runners).map(|index| connect(&nodes, index, LEASE)).collect(),
             node,
             primitive,
+            rechecks,
             delay: Delay::Even,
             jobs: Arc::default(),
             tasks: Vec::new(),
@@ -167,6 +243,11 @@ impl Site {
         let length = 500 * MILLI + up_to(7 * SECOND);
         let mut excused = BTreeSet::from([0]);
         let mut max_idle = GRACE_PERIOD;
+        let interval = self.rechecks.longest_interval();
+        if self.rechecks == Rechecks::Polling && matches!(fault, Fault::Absence | Fault::Crash) {
+            // The server cannot tell that a waiter is away, so it hands the lock to that waiter.
+            max_idle += HANDOFF_LEASE;
+        }
         match fault {
             Fault::Outage(data) => {
                 match data {
@@ -181,18 +262,22 @@ impl Site {
                     // The first to return may find a queue that gives no reason to wait for the others.
                     excused.extend(0..self.runners.len());
                     // A client that is still away misses the message about its finished job.
-                    max_idle += HANDOFF_LEASE + 2 * RECHECK_INTERVAL;
+                    max_idle += HANDOFF_LEASE + 2 * interval;
                 }
             }
             Fault::Flush => {
                 self.node.server().db.keys.clear();
                 excused.clear();
-                max_idle += RECHECK_INTERVAL;
+                // A relaxed waiter's next recheck can be later than the grace period.
+                if self.rechecks == Rechecks::Relaxed {
+                    excused.extend(0..self.runners.len());
+                }
+                max_idle += interval;
             }
             Fault::Absence => self.disconnect(0, length).await,
             Fault::Crash => {
                 if !self.runners_with_a_hold_that_expires_within(2 * LEASE).is_disjoint(&excused) {
-                    max_idle += LEASE + RECHECK_INTERVAL;
+                    max_idle += LEASE + interval;
                 }
                 self.node.close(&self.node.connection("c0"));
             }
@@ -208,10 +293,10 @@ impl Site {
             retries: started_at..retried_at,
             excused,
             excused_until: retried_at
-                + if fault == Fault::Crash {
-                    3600 * SECOND
-                } else {
-                    self.slack()
+                + match fault {
+                    Fault::Crash => 3600 * SECOND,
+                    Fault::Flush => interval + self.slack(),
+                    Fault::Outage(_) | Fault::Absence => self.slack(),
                 },
             max_idle,
         }
@@ -220,6 +305,14 @@ impl Site {
     /// Allows for three round trips, in which a waiter reconnects, rejoins, and confirms its grant.
     fn slack(&self) -> Duration {
         3 * (10 * MILLI + self.delay.longest())
+    }
+
+    /// Returns how long after its grant a job may start.
+    fn handoff_time(&self) -> Duration {
+        match self.rechecks {
+            Rechecks::Regular | Rechecks::Relaxed => self.slack(),
+            Rechecks::Polling => RECHECK_INTERVAL + self.slack(),
+        }
     }
 
     /// Returns the jobs, once all have ended. Only those of `failing` may fail.
@@ -243,13 +336,12 @@ impl Site {
             // Jobs that are granted together start in any order.
             let slack = match self.primitive {
                 Primitive::Lock => Duration::ZERO,
-                _ if aftermath.retries.contains(&start) => RETRY_DELAY + self.slack(),
-                _ => self.slack(),
+                _ if aftermath.retries.contains(&start) => RETRY_DELAY + self.handoff_time(),
+                _ => self.handoff_time(),
             };
             let is_passed = |older: &Job| {
                 older.started.is_none_or(|it| it > start + slack)
-                    && !(aftermath.excused.contains(&older.runner)
-                        && start < aftermath.excused_until)
+                    && !aftermath.excuses(older, start)
             };
             if let Some(older) = jobs[..later].iter().position(is_passed) {
                 return Err(format!("job {later} has passed job {older}"));
@@ -265,7 +357,7 @@ impl Site {
             .filter_map(|job| job.started.map(|start| (start, start + job.length)));
         let (mut idle, mut busy_until) = (Duration::ZERO, since);
         for (start, end) in BTreeSet::from_iter(runs) {
-            idle += (start - busy_until).saturating_sub(self.slack());
+            idle += (start - busy_until).saturating_sub(self.handoff_time());
             busy_until = busy_until.max(end);
         }
         idle
@@ -273,11 +365,10 @@ impl Site {
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn run(seed: u64) -> Result<(), String> {
+async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> Result<(), String> {
     fastrand::seed(seed);
-    let fault = FAULTS[seed as usize % FAULTS.len()];
     let primitive = pick(&[Primitive::Lock, Primitive::Pool, Primitive::ReadWrite]);
-    let mut site = Site::new(primitive, fastrand::usize(2..=8));
+    let mut site = Site::new(primitive, rechecks, fastrand::usize(2..=8));
     if one_in(3) {
         site.delay = Delay::Pauses(50 * MILLI);
         site.node.set_delay(site.delay);
@@ -312,7 +403,7 @@ async fn run(seed: u64) -> Result<(), String> {
     // A newcomer cannot know of the waiters that have yet to notice a flush.
     sleep(
         if fault == Fault::Flush {
-            RECHECK_INTERVAL
+            rechecks.longest_interval()
         } else {
             aftermath.retries.end - aftermath.ended_at
         } + site.slack(),
@@ -325,6 +416,7 @@ async fn run(seed: u64) -> Result<(), String> {
     let describe = |violation| format!("{primitive:?}, {fault:?}: {violation}");
     let jobs = site.finish((fault == Fault::Crash).then_some(0)).await.map_err(describe)?;
     site.check_order(&jobs, &aftermath).map_err(describe)?;
+    tally.add(&jobs, &aftermath);
     let idle = site.idle_time(&jobs, aftermath.ended_at);
     if idle > aftermath.max_idle + site.slack() {
         return Err(describe(format!("the queue was idle for {idle:?}")));
@@ -332,16 +424,55 @@ async fn run(seed: u64) -> Result<(), String> {
     Ok(())
 }
 
+fn check_sample(rechecks: Rechecks, default_scenarios: u64) {
+    let (seeds, log) = (
+        seeds(default_scenarios),
+        Arc::new(Coverage::of(&[rechecks.branch()])),
+    );
+    let _counting = log.install();
+    let mut tallies = [Tally::default(); FAULTS.len()];
+    let failure = |seed| {
+        let index = seed as usize % FAULTS.len();
+        let fault = Some(FAULTS[index]).filter(|it| rechecks.keeps_order_through(*it))?;
+        let violation = run(seed, fault, rechecks, &mut tallies[index]).err()?;
+        Some(format!("LOCKWRIGHT_SEED={seed} {violation}"))
+    };
+    let failures: Vec<_> = seeds.clone().filter_map(failure).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    if seeds.end - seeds.start < default_scenarios {
+        return;
+    }
+    for (fault, Tally { waiting, bound }) in FAULTS.iter().zip(tallies) {
+        println!("{fault:?}: {bound} of {waiting} jobs had to keep their positions");
+        assert!(
+            100 * bound > MIN_BOUND_PERCENT * waiting || !rechecks.keeps_order_through(*fault),
+            "too many jobs are excused"
+        );
+    }
+    for (branch, count) in log.counts() {
+        println!("{count} times: {branch}");
+        assert!(count > 0, "no scenario has reached {branch:?}");
+    }
+}
+
 #[test]
 fn fair_waiters_are_not_passed_and_the_queue_keeps_moving() {
-    let failure = |seed| Some(format!("LOCKWRIGHT_SEED={seed} {}", run(seed).err()?));
-    let failures: Vec<_> = seeds(DEFAULT_SCENARIOS).filter_map(failure).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    check_sample(Rechecks::Regular, 240);
+}
+
+#[test]
+fn order_holds_with_relaxed_rechecks() {
+    check_sample(Rechecks::Relaxed, 60);
+}
+
+#[test]
+fn order_holds_in_polling_mode() {
+    check_sample(Rechecks::Polling, 24);
 }
 
 #[tokio::test(start_paused = true)]
 async fn runner_that_keeps_leaving_returns_to_its_position_once() {
-    let mut site = Site::new(Primitive::Lock, 2);
+    let mut site = Site::new(Primitive::Lock, Rechecks::Regular, 2);
     let _gate = site.lock(1, true).await.unwrap();
     for runner in [0, 1, 1] {
         site.submit(runner, SECOND).await;

@@ -29,9 +29,6 @@ const TICKS_PER_INTERVAL: u32 = 6;
 /// On a backend without events, a waiter polls after this long for each place up to its own.
 const POLL_DELAY_PER_POSITION: Duration = Duration::from_millis(50);
 
-/// At the default interval, this many names cause about 400 requests a second.
-const MAX_NAMES_AT_FULL_RATE: usize = 600;
-
 /// Each further group of this many waiters leaves its rechecks to the first for one more interval.
 const WAITERS_PER_GROUP: usize = 64;
 
@@ -49,10 +46,9 @@ impl OwnedTicket {
     /// ticket's own.
     pub(super) fn prepare_request(&self, deadline: Instant) -> Option<Box<Request>> {
         let request = &self.ticket.request;
-        let is_relaxed = self.session.waiting.awaited_names.get() > MAX_NAMES_AT_FULL_RATE
+        let is_relaxed = self.awaits_too_many_names()
             && request.lease >= MIN_LEASE_TO_RELAX
-            && outlasts_relaxed_recheck(deadline)
-            && self.session.capabilities().prefers_relaxed_rechecks;
+            && outlasts_relaxed_recheck(deadline);
         self.ticket.announce_relaxed(is_relaxed);
         let is_queued_owner = self.queued_at.is_some() && request.owner.is_some();
         let may_rejoin = self.may_rejoin();
@@ -64,6 +60,15 @@ impl OwnedTicket {
                 ..request.clone()
             })
         })
+    }
+
+    fn awaits_too_many_names(&self) -> bool {
+        let names = self.session.waiting.awaited_names.get();
+        // Without contention, an acquire does not pay for the capabilities.
+        names > 0 && {
+            let backend = self.session.capabilities();
+            backend.prefers_relaxed_rechecks && names > backend.max_names_at_full_rate
+        }
     }
 
     /// Returns whether the backend evicted this waiter because of the round-trip time, and would
@@ -127,9 +132,17 @@ impl OwnedTicket {
         if self.session.capabilities().needs_polling {
             let places = u32::try_from(place.position + 1).unwrap_or(u32::MAX);
             let delay = interval.min(POLL_DELAY_PER_POSITION * places);
-            return sleep_until(self.queued_at.unwrap_or(wait.started) + delay).await;
+            sleep_until(self.queued_at.unwrap_or(wait.started) + delay).await;
+            tracing::trace!(lock = &*self.ticket.request.lock, "a waiter polls");
+            return;
         }
         sleep(self.time_to_recheck()).await;
+        if self.ticket.is_relaxed() {
+            tracing::trace!(
+                lock = &*self.ticket.request.lock,
+                "a relaxed recheck is due"
+            );
+        }
         if interval == RECHECK_INTERVAL {
             self.back_off(wait, place.position).await;
         }
