@@ -53,6 +53,17 @@ pub const MIN_LEASE_TO_RELAX: Duration = Duration::from_secs(30);
 /// Only its own request restores its queue entry after the backend has lost its data.
 pub const MAX_DELEGATION: Duration = Duration::from_secs(30);
 
+/// A client's many waiters for one lock form up to this many groups. Each relies on the older tickets
+/// for one [`RECHECK_INTERVAL`] longer than the previous group.
+pub const DELEGATION_GROUPS: u32 = 10;
+
+/// On PostgreSQL, a waiter's row expires this long after that ticket's own last request.
+pub const POSTGRES_WAITER_TTL: Duration = Duration::from_secs(60);
+
+/// On MySQL, a waiter's row has no expiry, so its rechecks may be any time apart. It lasts as long as
+/// its client's heartbeat, which is sent this often within its timeout.
+pub const MYSQL_HEARTBEATS_PER_TIMEOUT: u32 = 3;
+
 /// How long a queue waits for a fair waiter that is absent, or for those that it has lost.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -106,6 +117,15 @@ const _: () = {
         "a waiter in a small backlog must send a request of its own before its queue expires"
     );
     assert!(
+        ms(MAX_DELEGATION) + DELEGATION_GROUPS as u128 * ms(RECHECK_INTERVAL)
+            <= ms(POSTGRES_WAITER_TTL) - ms(DEFAULT_LEASE) / 2,
+        "on PostgreSQL, a waiter in any backlog must keep its row through an outage of half a lease"
+    );
+    assert!(
+        MYSQL_HEARTBEATS_PER_TIMEOUT > 2,
+        "on MySQL, a waiter in any backlog must keep its row if one heartbeat is lost"
+    );
+    assert!(
         ms(QUEUE_TTL) < ms(HASH_TTL),
         "a lock's hash, with its token, must outlive its queue"
     );
@@ -122,3 +142,23 @@ const _: () = {
         "the key of an evicted cache entry must not stay for the rest of its lease"
     );
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn postgres_has_the_same_waiter_ttl() {
+        let interval = format!(
+            "interval '{} minute'",
+            POSTGRES_WAITER_TTL.as_secs_f64() / 60.0
+        );
+        for source in [
+            include_str!("../../sql/lock.v1.sql"),
+            include_str!("../../sql/lock/acquire.v2.sql"),
+            include_str!("../../sql/lock/expiry.v2.sql"),
+        ] {
+            assert!(source.contains(&interval), "{interval}");
+        }
+    }
+}

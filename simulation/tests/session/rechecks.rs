@@ -1,11 +1,18 @@
 //! A client's first waiter rechecks for the others, also while the queue moves.
 
+use std::num::NonZeroU32;
+use std::slice;
+
 use futures_util::future::try_join_all;
+use simulation::LOCK_SCRIPT;
 use tokio::time::sleep;
 
 use crate::error::LockError;
-use crate::fleet::{FAR, Fleet, NEAR, work};
-use crate::protocol::Kind;
+use crate::fleet::{FAR, Fleet, LEASE, NEAR, work};
+use crate::history::connect;
+use crate::locks::Lock;
+use crate::node::{Node, SENTINEL};
+use crate::protocol::{Capabilities, Kind};
 use crate::{MILLI, SECOND};
 
 /// Nearly every recheck of the first waiter races with its handoff, although no message is lost.
@@ -69,4 +76,33 @@ async fn large_backlog_does_not_recheck_all_at_once() {
         per_second.iter().all(|it| *it < WAITERS / 4),
         "{per_second:?}"
     );
+}
+
+/// PostgreSQL would drop their rows, and later waiters would pass them.
+#[tokio::test(start_paused = true)]
+async fn last_waiters_of_a_large_backlog_recheck_within_a_minute() {
+    const AHEAD: usize = 1280;
+    const LAST: usize = 128;
+    fastrand::seed(0);
+    let capabilities = Capabilities {
+        restores_positions: false,
+        ..SENTINEL.capabilities()
+    };
+    let node = Node::with_capabilities(LOCK_SCRIPT, capabilities);
+    node.heal();
+    *node.backoff_threshold.lock().unwrap() = NonZeroU32::MAX;
+    let client = connect(slice::from_ref(&node), 0, LEASE);
+    let lock = Lock::new(Kind::Fair, [client.entry("a".to_owned())]);
+    let _gate = lock.lock().await.unwrap();
+    let waiters = Vec::from_iter((0..AHEAD + LAST).map(|_| tokio::spawn(lock.lock())));
+    sleep(SECOND / 2).await;
+    waiters[1..AHEAD].iter().for_each(|waiter| waiter.abort());
+    sleep(SECOND / 2).await;
+
+    // Only a waiter's own request brings its entry back.
+    node.server().db.keys.retain(|key, _| !key.ends_with(":queue"));
+    let queued = || node.inspect("a").unwrap().waiters.len();
+    assert_eq!(queued(), 0);
+    sleep(58 * SECOND).await;
+    assert_eq!(queued(), 1 + LAST);
 }

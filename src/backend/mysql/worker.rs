@@ -18,9 +18,9 @@ use super::poll::Poller;
 use super::precondition;
 use super::sweep::Sweeper;
 use super::tickets::Tickets;
+use crate::protocol::timing::MYSQL_HEARTBEATS_PER_TIMEOUT;
 use crate::protocol::{BackendError, Event, Operation, Reply, Request, Result, codec};
 
-const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 /// Between a heartbeat and the confirmation of a handoff are up to three round trips. With a
 /// shorter timeout, a client on a slow link would lose every handoff.
 const MIN_ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
@@ -189,7 +189,7 @@ impl<'a> Worker<'a> {
             .collect();
         commands.extend(self.poller.take_acknowledgments());
 
-        let heartbeat_due = sent_at + waiter_timeout / HEARTBEATS_PER_TIMEOUT;
+        let heartbeat_due = sent_at + waiter_timeout / MYSQL_HEARTBEATS_PER_TIMEOUT;
         if needs_heartbeat {
             commands.push(Command::heartbeat());
         }

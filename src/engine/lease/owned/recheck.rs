@@ -20,7 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{OwnedTicket, Wait};
 use crate::engine::lease::arrival::Arrival;
-use crate::protocol::timing::{MAX_DELEGATION, MIN_LEASE_TO_RELAX, RECHECK_INTERVAL};
+use crate::protocol::timing::{
+    DELEGATION_GROUPS, MAX_DELEGATION, MIN_LEASE_TO_RELAX, RECHECK_INTERVAL,
+};
 use crate::protocol::{HANDOFF_LEASE, RELAXED_RECHECK_INTERVAL, Request, TicketTags};
 
 /// A client's rechecks are aligned to ticks, so that the backend can batch them.
@@ -30,6 +32,7 @@ const TICKS_PER_INTERVAL: u32 = 6;
 const POLL_DELAY_PER_POSITION: Duration = Duration::from_millis(50);
 
 /// Each further group of this many waiters leaves its rechecks to the first for one more interval.
+/// After [`DELEGATION_GROUPS`] they start over, so that no entry expires.
 const WAITERS_PER_GROUP: usize = 64;
 
 /// Where a ticket waits.
@@ -159,7 +162,7 @@ impl OwnedTicket {
                 sleep(delay).await;
             }
         };
-        let group = (place.rank / WAITERS_PER_GROUP) as u32;
+        let group = (place.rank / WAITERS_PER_GROUP) as u32 % DELEGATION_GROUPS;
         let _ = timeout(MAX_DELEGATION + RECHECK_INTERVAL * group, delegate).await;
     }
 }
