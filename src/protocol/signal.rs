@@ -13,6 +13,12 @@ pub fn is_signal(label: &str) -> bool {
     label == HEARTBEAT || label.starts_with(PROBE_PREFIX)
 }
 
+/// Returns whether the lock `name` only carries [probes](CallProbe).
+#[allow(dead_code, reason = "used only by Redis")]
+pub fn is_probe_lock(name: &str) -> bool {
+    name.starts_with(PROBE_PREFIX)
+}
+
 /// FNV-1a, which is the same in every process and version.
 #[inline]
 pub fn stable_hash(text: &str) -> u64 {

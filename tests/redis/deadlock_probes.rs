@@ -1,14 +1,16 @@
-//! What `close` does with the probe of a nested call that is still waiting.
+//! The probes of a nested call that is still waiting: what `close` and a narrow ACL do with them.
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use lockwright::{Client, Guard, LockError};
+use futures_util::future::{BoxFuture, try_join_all};
+use lockwright::{Client, Guard, Lock, LockError};
 use tokio::task::JoinHandle;
 
 use crate::Result;
 use crate::clients::wait_for_waiters;
+use crate::harness::command;
 use crate::support::cluster::Cluster;
 use crate::support::logs;
+use crate::support::progress::count_reaches;
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
 
@@ -76,5 +78,39 @@ async fn close_does_not_wait_for_a_probe_whose_slot_is_down() -> Result {
     lines.retain(|line| line.contains("closed without a reply"));
     assert!(lines.is_empty(), "{lines:#?}");
     with_timeout("the outer lock", wait.next).await??.unlock().await?;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn acl_that_denies_probes_does_not_suspend_batching() -> Result {
+    const HELD: usize = 8;
+    const BURST: u64 = 200;
+    let server = Server::start();
+    // The second pattern admits the random name with which the client checks its connection.
+    command(
+        &server,
+        "ACL SETUSER shop on >rose &* +@all ~lockwright:{shop:* ~lockwright:{web-*",
+    );
+    let url = server.url().replace("//", "//shop:rose@");
+    let client = Client::connect(url).name("web").await?;
+    let other = Client::connect(server.url()).await?;
+    let (_stock, stock) = (other.lock("shop:stock").await?, client.lock("shop:stock"));
+
+    // A call posts the probes for all of its locks together.
+    let orders = Vec::from_iter((0..HELD).map(|n| format!("shop:order:{n}")));
+    let all_orders = Lock::all(orders.iter().map(|name| client.lock(name)));
+    tokio::spawn(all_orders.call(move |_| stock.lock()));
+    wait_for_waiters(&other, "shop:stock", 1).await;
+    for name in &orders {
+        tokio::spawn(other.lock(name).lock());
+    }
+    let denied_keys = async || command(&server, "ACL LOG 128").items().len();
+    count_reaches("the denied probes", HELD, denied_keys).await;
+
+    let before = server.script_calls();
+    let _guards = try_join_all((0..BURST).map(|n| client.lock(format!("shop:{n}")).lock())).await?;
+    let calls = server.script_calls() - before;
+    assert!(calls < BURST, "{calls} script calls");
     Ok(())
 }

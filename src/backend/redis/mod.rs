@@ -88,6 +88,7 @@ use self::token_scale::TokenScale;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
+use crate::protocol::signal::is_probe_lock;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Check, Closer, FencedWrite, LockInfo,
     Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
@@ -188,12 +189,13 @@ impl RedisBackend {
         Ok(lines.to_vec())
     }
 
-    fn needs_own_call(&self, operation: Operation) -> bool {
+    fn needs_own_call(&self, operation: Operation, request: &Request) -> bool {
         match operation {
             // Each one reads the whole queue, so a batch of them could block the server for long.
             Operation::Revoke => true,
             Operation::Finish => !self.receipts.was_accepted(),
-            _ => false,
+            // An ACL that lists the application's lock names would reject a probe's whole batch.
+            _ => is_probe_lock(&request.lock),
         }
     }
 
@@ -338,14 +340,14 @@ impl Backend for RedisBackend {
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
-        if self.needs_own_call(operation) {
+        if self.needs_own_call(operation, request) {
             return self.run(LockCommand::Apply(operation), slice::from_ref(request)).boxed().await;
         }
         self.batcher.submit(operation, request).await
     }
 
     fn submit(self: Arc<Self>, operation: Operation, request: &Request) -> PendingReply {
-        if self.needs_own_call(operation) {
+        if self.needs_own_call(operation, request) {
             let request = request.clone();
             return PendingReply::start(async move { self.call(operation, &request).await });
         }

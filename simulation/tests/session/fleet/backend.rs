@@ -1,5 +1,5 @@
 //! A [`Backend`] that batches as the one for Redis does: requests that are ready together share a
-//! script call, and renewals, revocations and listings have calls of their own.
+//! script call, and renewals, revocations, probes and listings have calls of their own.
 
 use std::iter::from_fn;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use super::server::Command;
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
 use crate::node::SENTINEL;
+use crate::protocol::signal::is_probe_lock;
 use crate::protocol::{
     Backend, BackendError, Capabilities, FencedWrite, LockInfo, Operation, Reply, Request, Result,
     codec,
@@ -173,7 +174,7 @@ impl Backend for BatchingBackend {
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
         self.names.record(operation, request);
         let name = self.names.name(operation, request);
-        if operation == Operation::Revoke {
+        if operation == Operation::Revoke || is_probe_lock(&request.lock) {
             let call = ScriptCall::lock([(name, request)]);
             return decode(&self.eval(LOCK_SCRIPT, call).await, 0, request);
         }

@@ -12,8 +12,8 @@
 //!   shortest recent round trip. So does a burst on one lock, because every call scans that lock.
 //! * Foreign data, `maxmemory` and missing replicas fail only the affected requests. If an ACL or a
 //!   proxy rejects a whole call, its requests are retried and batching pauses.
-//! * A batch covers one cluster slot. Revocations are not batched, nor is a client's first `finish`.
-//!   The watchdog forms its own batches of renewals.
+//! * A batch covers one cluster slot. Revocations and deadlock probes are not batched, nor is a
+//!   client's first `finish`. The watchdog forms its own batches of renewals.
 //!
 //! Start with [`Batcher::submit`]. `executor` makes a call, in the format of `encode`.
 
