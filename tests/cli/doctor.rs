@@ -38,6 +38,23 @@ async fn names_the_acl_rule_that_fair_queues_lack() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn denied_key_is_not_taken_for_a_missing_linsert() -> Result {
+    let fixture = Fixture::new().await?;
+    let asks_for_linsert = async |rules: &str| {
+        let command = format!("ACL SETUSER default {rules}");
+        fixture.server.connection().ok(&Vec::from_iter(command.split(' ')));
+        let outcome = fixture.run("doctor").await?;
+        anyhow::Ok(outcome.stdout.contains("may not run LINSERT"))
+    };
+    // This admits the random name with which a client checks its connection.
+    assert!(!asks_for_linsert("resetkeys ~lockwright:{*-????????}*").await?);
+    assert!(!asks_for_linsert("~lockwright:{lockwright-doctor*").await?);
+    assert!(asks_for_linsert("-linsert").await?);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn reports_an_eviction_policy_as_json() -> Result {
     let fixture = Fixture::new().await?;
     fixture
