@@ -211,6 +211,13 @@ pub fn duration_without_unit(explanation: &impl Display) {
     warn!("the setting {explanation}");
 }
 
+pub fn acquire_timeout_ignored() {
+    warn!(
+        "the URL option `acquire_timeout` has no effect (to limit the wait for a lock, use \
+         `Lock::timeout`)"
+    );
+}
+
 pub fn blank_namespace() {
     warn!(
         "the setting `namespace` has no value, so the URL's namespace or the default one is used \

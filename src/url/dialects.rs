@@ -3,16 +3,20 @@
 //! Other spellings of a scheme are in [`super::scheme`], and those of SQL hosts and sockets in
 //! `sql_hosts`. MySQL's names for the TLS options are in that backend.
 
-use super::irrelevant::is_irrelevant;
+use super::irrelevant::{is_acquire_timeout, is_irrelevant};
 use super::scheme::{BackendKind, Topology, Transport};
 use super::{Url, fixed_password, parse_bool};
 use crate::error::ConnectError;
+use crate::telemetry;
 
 pub fn translate(url: &mut Url) -> Result<(), ConnectError> {
     // The caller reports an unknown scheme.
     let Ok(kind) = BackendKind::from_scheme(&url.scheme) else {
         return Ok(());
     };
+    if url.options.iter().any(|option| is_acquire_timeout(&option.name)) {
+        telemetry::acquire_timeout_ignored();
+    }
     url.options.retain(|option| !is_irrelevant(&option.name, kind));
     take_credentials(url);
     if kind == BackendKind::Postgres {

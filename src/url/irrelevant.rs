@@ -4,6 +4,7 @@
 //!
 //! An option does not belong here if it selects data (`keyPrefix`, `schema`) or a server
 //! (`read_only`), asks for security, or could pass for a limit on a lock's wait (`lock_timeout`).
+//! The pool option `acquire_timeout` is an exception, and is ignored with a warning.
 
 use super::scheme::BackendKind;
 
@@ -64,7 +65,7 @@ pub fn is_irrelevant(option: &str, kind: BackendKind) -> bool {
     if kind == BackendKind::Postgres && option == "connect_timeout" {
         return false;
     }
-    let option = option.replace(['_', '-'], "");
+    let option = without_separators(option);
     let lists = [
         POOLS,
         TIMEOUTS_AND_RETRIES,
@@ -77,4 +78,12 @@ pub fn is_irrelevant(option: &str, kind: BackendKind) -> bool {
         .iter()
         .flat_map(|list| list.split_ascii_whitespace())
         .any(|name| name == option)
+}
+
+pub fn is_acquire_timeout(option: &str) -> bool {
+    without_separators(option) == "acquiretimeout"
+}
+
+fn without_separators(option: &str) -> String {
+    option.replace(['_', '-'], "")
 }

@@ -48,6 +48,33 @@ async fn large_duration_without_a_unit_keeps_its_meaning_and_warns() -> Result {
 }
 
 #[tokio::test(start_paused = true)]
+async fn acquire_timeout_in_a_url_is_ignored_with_one_warning() -> Result {
+    for query in [
+        "acquire_timeout=1s",
+        "acquireTimeout=1000&acquire-timeout=1",
+    ] {
+        let _collecting = logs::collect();
+        let client = Client::connect(format!("memory://?{query}")).await?;
+        let guard = client.lock("a").await?;
+        let waiter = tokio::spawn(client.lock("a").lock());
+        sleep(2 * SECOND).await;
+        drop(guard);
+        waiter.await??.unlock().await?;
+        let warnings = lines_with("WARN");
+        assert!(
+            matches!(&warnings[..], [it] if it.contains("`acquire_timeout`")
+                && it.contains("`Lock::timeout`")),
+            "{warnings:?}"
+        );
+    }
+
+    let _collecting = logs::collect();
+    Client::connect("memory://?idle_timeout=1s").await?;
+    assert_eq!(lines_with("WARN"), [""; 0]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn try_call_says_when_only_a_cache_is_in_the_way() -> Result {
     let _collecting = logs::collect();
     let connect = |name| Client::connect("memory://same-name").name(name);
