@@ -87,6 +87,13 @@ async fn job_is_running_until_it_overruns_or_its_holder_dies() -> Result {
     assert_eq!(statuses(&fixture, "backup").await?, ["running", "standby"]);
     assert_eq!(statuses(&fixture, "hung").await?, ["stalled"; 3]);
     assert_eq!(statuses(&fixture, "parking").await?, ["stalled"; 2]);
+    // `release` reads too little to tell a stall from a job or a deadlock. It stops at its prompt here.
+    let release = fixture.run("release invoices").await?;
+    assert!(
+        !release.assert_stdout("holds").stdout.contains("stalled"),
+        "{release:?}"
+    );
+    fixture.run("release invoices --json").await?.assert_stdout(r#""stalled""#);
     assert_eq!(list(&fixture, "invoices").await?[0]["has_standbys"], true);
     let refresh = fixture.start("ls invoices --watch --json").await?.line;
     assert!(refresh.contains(r#""has_standbys":true"#), "{refresh}");

@@ -54,8 +54,14 @@ pub fn render(analysis: &Analysis, batches: Batches) -> String {
     table + &analysis.deadlocks.iter().map(explain).collect::<String>()
 }
 
+/// Shows no status, because one lock alone cannot tell a stall from a deadlock or a scheduled job.
 pub fn render_lock(report: &Report) -> String {
-    align(HEADER, lock_rows(report))
+    let without_status = |mut row: Row| {
+        let [.., status] = &mut row;
+        status.clear();
+        row
+    };
+    align(HEADER, lock_rows(report).map(without_status))
 }
 
 /// Pads the cells into columns. The last one has no heading if it is empty.
