@@ -18,6 +18,7 @@ use crate::clients::wait_for_waiters;
 use crate::harness::browser::Browser;
 use crate::harness::http::{JSON, request};
 use crate::harness::{Fixture, PROGRAM, Running, closed_port};
+use crate::support::sentinel::Group;
 use crate::support::server::Server;
 use crate::support::time::{eventually, with_timeout};
 
@@ -83,6 +84,33 @@ async fn acquire_both(
     second.unlock().await?;
     client.close().await;
     Ok(was_lost)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn sentinel_addresses_leave_room_for_the_totals() -> Result {
+    let group = Group::start(1).await;
+    let dashboard = Dashboard::start(&group.url()).await?;
+    // The header has the totals only while something is wrong.
+    let barrier = Arc::new(Barrier::new(2));
+    for (name, locks) in [("payments", ["a", "b"]), ("returns", ["b", "a"])] {
+        spawn(acquire_both(group.url(), name, locks, barrier.clone()));
+    }
+    let browser = dashboard.open("/").await?;
+    browser.wait_for("header", "2 locks held").await?;
+    browser.evaluate("document.body.style.width = '900px'").await?;
+    let is_cut = async |text: &str| {
+        let expression = format!(
+            "[...document.querySelectorAll('header span')]
+                .some(it => it.textContent.includes({text:?}) && it.scrollWidth > it.clientWidth)"
+        );
+        browser.evaluate(&expression).await
+    };
+    let (addresses, totals) = (is_cut("127.0.0.1").await?, is_cut("2 locks held").await?);
+    browser.close().await?;
+    assert_eq!(addresses, true, "the header has room for everything");
+    assert_eq!(totals, false, "the totals are cut off");
+    Ok(())
 }
 
 #[tokio::test]

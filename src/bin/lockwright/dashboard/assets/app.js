@@ -183,7 +183,8 @@ function drawTop() {
   $('#verdict').className = $('#brief').className = worst === 'lost' ? 'dead' : worst
   put($('#why'), lost ? lost + (heard ? '\nShowing the last known state.' : '') : circles.length ? story(circles[0]) : wrong ? names + (sick.length > 3 ? ` and ${sick.length - 3} more` : '') : totals)
   put($('#verdict small'), lost ? span(Date.now() - (heard || opened)) : circles.length ? span(now - circles[0].since) : '')
-  put($('#server'), server + (readOnly ? ' (read-only)' : '') + (age > 5000 ? `, ${span(age)} ago` : '') + (wrong && !lost ? ` · ${totals}` : ''))
+  put($('#server'), server)
+  put($('#totals'), (readOnly ? ' (read-only)' : '') + (age > 5000 ? `, ${span(age)} ago` : '') + (wrong && !lost ? ` · ${totals}` : ''))
   document.title = (worst === 'good' ? '' : title + ' · ') + 'lockwright'
   document.body.classList.toggle('old', !!lost)
   const colour = { good: '1f6d78', dead: 'd0452b', lost: '888' }[worst] ?? 'd08a10'
