@@ -17,7 +17,8 @@ pub struct Arrival {
     replied_at: Instant,
     first_position: u64,
     latest_position: u64,
-    has_rejoined: bool,
+    /// The ticket has lost its position, and joined again at the back.
+    was_demoted: bool,
 }
 
 impl Arrival {
@@ -39,7 +40,7 @@ impl Arrival {
                 replied_at: Instant::now(),
                 first_position: position,
                 latest_position: position,
-                has_rejoined: previous.is_some(),
+                was_demoted: previous.is_some(),
             },
         }
     }
@@ -56,7 +57,7 @@ impl Arrival {
         let is_older = match self.sequence.cmp(&other.sequence) {
             Ordering::Less => true,
             Ordering::Equal => false,
-            Ordering::Greater => other.has_rejoined,
+            Ordering::Greater => other.was_demoted,
         };
         is_ahead && is_older
     }
@@ -94,14 +95,14 @@ mod tests {
         let older = reply(Some(&older), 1, 0).await;
         assert!(older.precedes(&younger));
 
-        let rejoined = reply(Some(&older), 1, 1).await;
-        assert!(!rejoined.precedes(&younger) && younger.precedes(&rejoined));
-        assert!(rejoined.precedes(&reply(None, 3, 2).await));
+        let demoted = reply(Some(&older), 1, 1).await;
+        assert!(!demoted.precedes(&younger) && younger.precedes(&demoted));
+        assert!(demoted.precedes(&reply(None, 3, 2).await));
     }
 
     /// Otherwise all of them would recheck after the backend has lost its queue.
     #[tokio::test(start_paused = true)]
-    async fn tickets_that_rejoin_together_have_a_new_order() {
+    async fn tickets_that_are_demoted_together_have_a_new_order() {
         let (older, younger) = (reply(None, 1, 0).await, reply(None, 2, 1).await);
         let sent_at = Instant::now();
         advance(Duration::from_millis(1)).await;
