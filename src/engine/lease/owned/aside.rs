@@ -40,7 +40,7 @@ impl OwnedTicket {
     /// Leaves the queue, and completes when the writer should join it again.
     pub(super) async fn wait_aside(&mut self, deadline: Instant) {
         // A late release of the same ticket could end the hold that it gets after its return.
-        if self.has_sent_request {
+        if self.entry.has_requested() {
             self.restart(self.ticket.request.waiter_timeout);
         }
         let Some(aside) = &self.aside else {

@@ -24,7 +24,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::{OwnedTicket, Wait};
-use crate::protocol::Kind;
 use crate::protocol::timing::RECHECK_INTERVAL;
 
 /// A queue is active if some waiter has sent a request within this time.
@@ -32,16 +31,9 @@ const MAX_IDLE_TIME: Duration = Duration::from_millis(250);
 
 const POLL_INTERVAL: Duration = RECHECK_INTERVAL.saturating_sub(MAX_IDLE_TIME);
 
-/// The backoff grows in proportion to the places behind the threshold, and is this long at twice the
-/// threshold. Different lengths keep the rechecks from arriving in waves.
-const BACKOFF_SCALE: Duration = Duration::from_secs(20);
-
 impl OwnedTicket {
-    /// Completes when the waiter has to recheck again, which near the head is at once.
-    pub(super) async fn back_off(&self, wait: &Wait<'_>, position: u64) {
-        let Some(until) = self.end_of_backoff(position) else {
-            return;
-        };
+    /// Completes when the waiter has to recheck again, at `until` or sooner.
+    pub(super) async fn back_off(&self, wait: &Wait<'_>, position: u64, until: Instant) {
         while Instant::now() < until
             && !self.ticket.was_wanted()
             && let Some(next_poll) = self.poll_idle_time(wait).await
@@ -50,17 +42,6 @@ impl OwnedTicket {
             wait.on_queued.inspect(|on_queued| on_queued(position));
             sleep_until(next_poll.min(until)).await;
         }
-    }
-
-    fn end_of_backoff(&self, position: u64) -> Option<Instant> {
-        // A cache's readers and writers act on their positions. Only its own request tells a waiter
-        // for a semaphore that it no longer fits, and until then it can block the others.
-        if !matches!(self.ticket.request.kind, Kind::Exclusive | Kind::Fair) {
-            return None;
-        }
-        let threshold = self.session.capabilities().backoff_threshold?.get();
-        let further_places = u32::try_from(position).ok()?.checked_sub(threshold)?;
-        self.queued_at?.checked_add(BACKOFF_SCALE * further_places / threshold)
     }
 
     /// Returns when to poll again, or `None` unless the queue is active.

@@ -2,17 +2,17 @@
 //!
 //! An [`OwnedTicket`] owns a ticket, whether it is still queued or already granted, and releases it on
 //! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`request`] sends
-//! its requests, [`recheck`] and [`backoff`] pace them, [`rejoin`] keeps a fair waiter's position,
+//! its requests, [`entry`] decides when they are due, and [`recheck`] and [`backoff`] wait until then.
 //! [`aside`] keeps a writer from stalling readers, and [`tokens`] issues fencing tokens to the tasks that
 //! use the hold. [`finish`] is the release that also confirms the hold.
 
 mod aside;
 mod backoff;
 mod duplicate;
+mod entry;
 mod finish;
 mod keep;
 mod recheck;
-mod rejoin;
 mod request;
 mod takeover;
 mod tokens;
@@ -21,7 +21,7 @@ mod wait;
 
 use std::sync::{Arc, Mutex};
 
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 pub use finish::Confirmed;
 pub use keep::KeptCopy;
@@ -41,13 +41,10 @@ pub struct OwnedTicket {
     pub ticket: Arc<Ticket>,
     /// The fencing token of the current use.
     pub token: i64,
-    has_sent_request: bool,
+    entry: entry::QueueEntry,
     /// An unanswered request, which the next task resumes if the sender is cancelled. The mutex
     /// only makes `OwnedTicket` `Sync`.
     in_flight: Mutex<Option<request::InFlight>>,
-    /// When the latest request was answered with `Queued`.
-    queued_at: Option<Instant>,
-    rejoin: rejoin::Rejoin,
     /// Only for a writer that has been queued, until it is granted the lock.
     aside: Option<Arc<Aside>>,
     /// Only for a ticket that has been queued for a while.
@@ -63,10 +60,8 @@ impl OwnedTicket {
             token: 0,
             session,
             ticket,
-            has_sent_request: false,
+            entry: entry::QueueEntry::new(),
             in_flight: Mutex::new(None),
-            queued_at: None,
-            rejoin: rejoin::Rejoin::Unavailable,
             aside: None,
             holder_watch: None,
             range_start: AtomicI64::new(0),

@@ -6,8 +6,9 @@ use tokio::runtime::{self, Handle};
 use tokio::time::Instant;
 
 use super::OwnedTicket;
+use super::entry::{Queued, WakeOthers};
 use crate::error::LockError;
-use crate::protocol::{Operation, PendingReply, Reply, Result};
+use crate::protocol::{Operation, PendingReply, Reply, Result, TicketId};
 
 pub(super) struct InFlight {
     reply: PendingReply,
@@ -76,7 +77,6 @@ impl OwnedTicket {
             *self.in_flight() = None;
             let sent_at = self.ticket.now();
             let adjusted = self.prepare_request(deadline);
-            self.queued_at = None;
             let request = adjusted.as_deref().unwrap_or(&self.ticket.request);
             let reply = self.session.send(self.session.link.locate(Some(runtime)), |backend| {
                 backend.submit(operation, request)
@@ -94,26 +94,39 @@ impl OwnedTicket {
     pub(super) async fn receive(&mut self) -> Result<Reply> {
         let request = self.in_flight().as_mut().expect("`send` precedes `receive`");
         let sent_at = request.sent_at;
-        let mut reply = (&mut request.reply).await;
+        let reply = (&mut request.reply).await;
         *self.in_flight() = None;
-        if let Ok(Reply::Rejoined { position }) = reply {
-            self.on_rejoined();
-            reply = Ok(Reply::Queued { position });
-        }
         match reply {
             Ok(_) => self.session.link.on_reply(),
             Err(_) => self.session.link.on_failure(),
         }
         match reply {
             Ok(Reply::Granted(grant)) => self.ticket.on_granted(grant, sent_at),
-            Ok(Reply::Queued { .. }) => {
-                self.ticket.on_queued(sent_at);
-                self.queued_at = Some(Instant::now());
-                self.allow_rejoin();
+            Ok(Reply::Queued { .. }) if self.is_restorable() => {
+                self.on_queued(Queued::Restorable, sent_at)
+            }
+            Ok(Reply::Queued { .. }) => self.on_queued(Queued::Plain, sent_at),
+            Ok(Reply::Rejoined { position }) => {
+                self.on_queued(Queued::Restored, sent_at);
+                return Ok(Reply::Queued { position });
             }
             _ => {}
         }
         reply
+    }
+
+    fn is_restorable(&self) -> bool {
+        TicketId::parse(&self.ticket.request.ticket).is_fair()
+            && self.session.capabilities().restores_positions
+    }
+
+    fn on_queued(&mut self, reply: Queued, sent_at: Instant) {
+        let waiting = &self.session.waiting;
+        if let Some(WakeOthers) = self.entry.on_queued(Instant::now(), reply, waiting.wake_count())
+        {
+            waiting.wake_all();
+        }
+        self.ticket.on_queued(sent_at);
     }
 
     pub(super) fn in_flight(&mut self) -> &mut Option<InFlight> {

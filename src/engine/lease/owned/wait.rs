@@ -1,6 +1,5 @@
 //! The acquire loop: send the request, wait in the queue for a handoff, recheck periodically.
 
-use std::mem;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tokio::sync::futures::Notified;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::OwnedTicket;
-use super::recheck::Place;
+use super::entry::Place;
 use crate::engine::lease::arrival::Arrival;
 use crate::engine::lease::waiters::{MIN_OUTAGE, Waiters};
 use crate::engine::session::retry::RETRY_DELAY;
@@ -100,9 +99,9 @@ impl OwnedTicket {
                     let place = Place {
                         position,
                         rank: queued.rank,
-                        arrival: requests.arrival.as_deref(),
                     };
-                    self.wait_in_queue(wait, place, woken.as_mut()).boxed().await
+                    let arrival = requests.arrival.as_deref();
+                    self.wait_in_queue(wait, place, arrival, woken.as_mut()).boxed().await
                 }
                 Step::Aside => {
                     self.wait_aside(wait.deadline).boxed().await;
@@ -133,7 +132,8 @@ impl OwnedTicket {
     async fn wait_in_queue(
         &mut self,
         wait: &Wait<'_>,
-        place: Place<'_>,
+        place: Place,
+        arrival: Option<&Arrival>,
         woken: Pin<&mut Notified<'_>>,
     ) -> Step {
         let must_step_aside = self.aside_before(wait.deadline).map(|aside| async {
@@ -145,7 +145,7 @@ impl OwnedTicket {
             () = self.ticket.woken() => Step::Request,
             () = sleep_until(wait.deadline) => return Step::Return { token: None },
             Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::Aside,
-            () = self.recheck_due(wait, place) => Step::Request,
+            () = self.recheck_due(wait, place, arrival) => Step::Request,
             () = woken => Step::Request,
         };
         self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })
@@ -157,7 +157,7 @@ impl OwnedTicket {
         requests: &mut Requests,
     ) -> Result<Step, LockError> {
         wait.waiters.ensure_outage_within(wait.started, requests.outage_limit)?;
-        let is_first = !mem::replace(&mut self.has_sent_request, true);
+        let is_first = self.entry.begin_request();
         if !is_first {
             requests.sent_at = Instant::now();
         }
@@ -189,8 +189,10 @@ impl OwnedTicket {
             Ok(reply @ Reply::Queued { position }) => {
                 // Its position also rises when others rejoin ahead of it, so that no longer shows a
                 // move to the back. After one, a waiter may recheck for some that are ahead of it.
-                if !(self.is_ordered_by_number() && requests.has_arrived(self.ticket.sequence)) {
-                    requests.on_queued(self.ticket.sequence, position);
+                if !(self.entry.is_ordered_by_number()
+                    && requests.has_arrived(self.ticket.sequence))
+                {
+                    requests.record_arrival(self.ticket.sequence, position);
                 }
                 self.report_not_granted(reply);
                 self.watch_holders(position, wait.started);
@@ -255,7 +257,7 @@ impl Requests {
         self.arrival.as_ref().is_some_and(|arrival| arrival.is_of(sequence))
     }
 
-    fn on_queued(&mut self, sequence: u64, position: u64) {
+    fn record_arrival(&mut self, sequence: u64, position: u64) {
         let arrival =
             Arrival::after_reply(self.arrival.as_deref(), sequence, self.sent_at, position);
         self.arrival = Some(Box::new(arrival));

@@ -1,0 +1,154 @@
+use std::time::Duration;
+
+use super::*;
+use crate::protocol::timing::{
+    BACKOFF_THRESHOLD, DEFAULT_LEASE, MAX_DELEGATION, POSTGRES_WAITER_TTL,
+};
+use crate::protocol::{Capabilities, Kind, Request};
+
+const MILLI: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+struct Waiter {
+    kind: Kind,
+    lease: Duration,
+    is_relaxed: bool,
+    needs_polling: bool,
+    position: u64,
+    rank: usize,
+    /// From the client's epoch to the reply.
+    queued_after: Duration,
+}
+
+const HEAD: Waiter = Waiter {
+    kind: Kind::Fair,
+    lease: DEFAULT_LEASE,
+    is_relaxed: false,
+    needs_polling: false,
+    position: 0,
+    rank: 0,
+    queued_after: Duration::ZERO,
+};
+
+impl Waiter {
+    fn plan(self, epoch: Instant) -> Recheck {
+        let (mut entry, now) = (QueueEntry::new(), epoch + self.queued_after);
+        assert_eq!(entry.on_queued(now, Queued::Plain, 0), None);
+        let pace = Pace {
+            request: &self.request(),
+            is_relaxed: self.is_relaxed,
+            epoch,
+        };
+        let backend = Capabilities {
+            needs_polling: self.needs_polling,
+            backoff_threshold: Some(BACKOFF_THRESHOLD),
+            ..Capabilities::new("test", &[])
+        };
+        let Self { position, rank, .. } = self;
+        entry.plan(now, &pace, &backend, Place { position, rank })
+    }
+
+    fn request(self) -> Request {
+        Request::new("a".into(), "c:01".into(), self.kind, 1, self.lease)
+    }
+}
+
+#[test]
+fn each_situation_has_its_interval() {
+    let epoch = Instant::now();
+    let backs_off = |millis, backoff: Option<Duration>| Recheck::Periodic {
+        at: epoch + MILLI * millis,
+        backoff_until: backoff.map(|length| epoch + length),
+        delegate_for: MAX_DELEGATION,
+    };
+    let rechecks = |millis| backs_off(millis, None);
+    let polls = |millis| Recheck::Poll {
+        at: epoch + MILLI * millis,
+    };
+    let far_back = Waiter {
+        position: 1500,
+        ..HEAD
+    };
+    #[rustfmt::skip]
+    let table = [
+        // By default. Replies within one tick lead to one batch of rechecks.
+        (HEAD,                                                 rechecks(1500)),
+        (Waiter { queued_after: 249 * MILLI, ..HEAD },         rechecks(1500)),
+        (Waiter { queued_after: 250 * MILLI, ..HEAD },         rechecks(1750)),
+        // A lease under 15 s: a tenth of it, and at most 500 ms.
+        (Waiter { lease: 15 * SECOND, ..HEAD },                rechecks(1500)),
+        (Waiter { lease: 14 * SECOND, ..HEAD },                rechecks(500)),
+        (Waiter { lease: 2 * SECOND, ..HEAD },                 rechecks(200)),
+        // Very many names that cannot be batched.
+        (Waiter { is_relaxed: true, ..HEAD },                  rechecks(11_000)),
+        // Far back in a queue: longer, for a lock at the default interval.
+        (far_back,                                             backs_off(1500, Some(10 * SECOND))),
+        (Waiter { position: 999, ..HEAD },                     rechecks(1500)),
+        (Waiter { kind: Kind::Write, ..far_back },             rechecks(1500)),
+        (Waiter { lease: 14 * SECOND, ..far_back },            rechecks(500)),
+        (Waiter { is_relaxed: true, ..far_back },              rechecks(11_000)),
+        // A backend without events: shorter towards the head of the queue.
+        (Waiter { needs_polling: true, ..HEAD },               polls(50)),
+        (Waiter { needs_polling: true, position: 9, ..HEAD },  polls(500)),
+        (Waiter { needs_polling: true, ..far_back },           polls(1500)),
+    ];
+    for (waiter, expected) in table {
+        assert_eq!(waiter.plan(epoch), expected, "{waiter:?}");
+    }
+}
+
+#[test]
+fn backlog_rechecks_in_groups_before_any_row_expires() {
+    let epoch = Instant::now();
+    let longest_silence = |rank| match (Waiter { rank, ..HEAD }).plan(epoch) {
+        Recheck::Periodic {
+            at, delegate_for, ..
+        } => at + delegate_for - epoch,
+        Recheck::Poll { .. } => unreachable!("the backend sends events"),
+    };
+    assert_eq!(longest_silence(63), 31_500 * MILLI);
+    assert_eq!(longest_silence(64), 33 * SECOND);
+    assert!((0..20_000).all(|rank| longest_silence(rank) < POSTGRES_WAITER_TTL));
+}
+
+#[test]
+fn reply_is_fresh_for_one_interval_or_until_the_next_request() {
+    let (mut entry, now) = (QueueEntry::new(), Instant::now());
+    let pace = Pace {
+        request: &HEAD.request(),
+        is_relaxed: false,
+        epoch: now,
+    };
+    let end = now + pace.interval();
+    assert_eq!(entry.on_queued(now, Queued::Plain, 0), None);
+    assert_eq!(entry.fresh_until(&pace), Some(end));
+    assert!(entry.on_send().is_queued);
+    assert_eq!(entry.fresh_until(&pace), None);
+    assert!(!entry.on_send().is_queued);
+}
+
+#[test]
+fn ticket_returns_to_its_position_once() {
+    let mut entry = QueueEntry::new();
+    let mut may_rejoin_after = |reply| {
+        let _ = entry.on_queued(Instant::now(), reply, 0);
+        entry.on_send().may_rejoin
+    };
+    assert!(!may_rejoin_after(Queued::Plain));
+    assert!(may_rejoin_after(Queued::Restorable));
+    assert!(!may_rejoin_after(Queued::Restored));
+    assert!(!may_rejoin_after(Queued::Restorable));
+    assert!(entry.is_ordered_by_number());
+}
+
+#[test]
+fn restored_entry_wakes_the_others_unless_they_were_woken_since_its_last_reply() {
+    for (wakes, expected) in [(1, Some(WakeOthers)), (2, None)] {
+        let (mut entry, now) = (QueueEntry::new(), Instant::now());
+        for earlier in [0, 1] {
+            assert_eq!(entry.on_queued(now, Queued::Restorable, earlier), None);
+        }
+        assert_eq!(entry.on_queued(now, Queued::Restored, wakes), expected);
+    }
+}
