@@ -28,6 +28,8 @@ const JOBS_PER_RUNNER: usize = 250;
 /// The jobs of each runner that are queued before the first one starts.
 const BACKLOG: usize = 150;
 const MAX_STALLS: usize = 10;
+/// On a busy machine, one missed deadline can exempt about half of the jobs from the check of order.
+const MIN_ORDERED_JOBS: usize = (RUNNERS - 1) * JOBS_PER_RUNNER / 4;
 const KILLED: &str = "runner7";
 
 /// Starts a job for each command.
@@ -246,6 +248,7 @@ async fn jobs_are_granted_in_queue_order() -> Result {
         tickets.retain(|ticket| !journal.displaced.contains(*ticket));
     }
     println!("{} jobs had to keep their positions", granted.len());
+    assert!(granted.len() >= MIN_ORDERED_JOBS, "too many are exempt");
     assert_eq!(queued.len(), granted.len(), "a job queued twice");
     let first_difference = queued.iter().zip(&granted).find(|(due, got)| due != got);
     assert_eq!(first_difference, None);
