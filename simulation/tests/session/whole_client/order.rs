@@ -29,6 +29,7 @@ use crate::{MILLI, SECOND, one_in, pick, up_to};
 
 /// In a full sample, each fault must leave this share of the jobs without an excuse for being passed.
 const MIN_BOUND_PERCENT: usize = 50;
+const REGULAR_SCENARIOS: u64 = 240;
 const LEASE: Duration = Duration::from_secs(30);
 /// After an outage, the clients reconnect within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
@@ -256,6 +257,12 @@ impl Site {
                     Data::Nothing => self.node.server().db.keys.clear(),
                 }
                 excused = self.runners_with_a_hold_that_expires_within(length + 2 * RECONNECT_TIME);
+                if self.primitive != Primitive::Lock {
+                    // Of the jobs that were just granted together, some learn of it only afterwards.
+                    excused.extend(
+                        self.runners_with_a_hold_that_expires_within(HANDOFF_LEASE + MILLI),
+                    );
+                }
                 let outage = |runner| self.disconnect(runner, length + up_to(RECONNECT_TIME));
                 join_all((0..self.runners.len()).map(outage)).await;
                 if data == Data::OldSnapshot {
@@ -415,6 +422,9 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
 
     let describe = |violation| format!("{primitive:?}, {fault:?}: {violation}");
     let jobs = site.finish((fault == Fault::Crash).then_some(0)).await.map_err(describe)?;
+    if !rechecks.keeps_order_through(fault) {
+        return Ok(());
+    }
     site.check_order(&jobs, &aftermath).map_err(describe)?;
     tally.add(&jobs, &aftermath);
     let idle = site.idle_time(&jobs, aftermath.ended_at);
@@ -425,16 +435,15 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
 }
 
 fn check_sample(rechecks: Rechecks, default_scenarios: u64) {
-    let (seeds, log) = (
-        seeds(default_scenarios),
-        Arc::new(Coverage::of(&[rechecks.branch()])),
-    );
+    // A larger sample keeps the proportions of the default one.
+    let Range { start, end } = seeds(REGULAR_SCENARIOS);
+    let seeds = start..start + ((end - start) * default_scenarios).div_ceil(REGULAR_SCENARIOS);
+    let log = Arc::new(Coverage::of(&[rechecks.branch()]));
     let _counting = log.install();
     let mut tallies = [Tally::default(); FAULTS.len()];
     let failure = |seed| {
         let index = seed as usize % FAULTS.len();
-        let fault = Some(FAULTS[index]).filter(|it| rechecks.keeps_order_through(*it))?;
-        let violation = run(seed, fault, rechecks, &mut tallies[index]).err()?;
+        let violation = run(seed, FAULTS[index], rechecks, &mut tallies[index]).err()?;
         Some(format!("LOCKWRIGHT_SEED={seed} {violation}"))
     };
     let failures: Vec<_> = seeds.clone().filter_map(failure).collect();
@@ -457,7 +466,7 @@ fn check_sample(rechecks: Rechecks, default_scenarios: u64) {
 
 #[test]
 fn fair_waiters_are_not_passed_and_the_queue_keeps_moving() {
-    check_sample(Rechecks::Regular, 240);
+    check_sample(Rechecks::Regular, REGULAR_SCENARIOS);
 }
 
 #[test]
