@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
 use lockwright::{Cache, Client, TupleKey};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
@@ -102,6 +103,31 @@ fn one_task_that_writes() {
 #[ignore = "needs Redis"]
 fn many_tasks_that_write() {
     assert_allocations(256, Ending::Write, [27.5, 31.5]);
+}
+
+/// Returns how much the client's heap grows with each name of 20 bytes that it has written.
+fn bytes_per_written_name(server: &Server) -> i64 {
+    const NAMES: i64 = 10_000;
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let client = runtime.block_on(Client::connect(server.url()).into_future()).unwrap();
+    let write = async |key: i64| {
+        let guard = client.rw_lock(format!("{key:020}")).write().await.unwrap();
+        guard.unlock().await.unwrap();
+    };
+    let writes = stream::iter(0..NAMES).for_each_concurrent(16, &write);
+    allocation_counter::measure(|| runtime.block_on(writes)).bytes_current / NAMES
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn written_names_take_memory_only_with_a_replica() {
+    let server = Server::start_with(&["--repl-diskless-sync-delay", "0"]);
+    let alone = bytes_per_written_name(&server);
+    let _replica = Server::start_with(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
+    assert!((0..600).any(|_| server.connection().ok(&["WAIT", "1", "100"]).int() == 1));
+    let replicated = bytes_per_written_name(&server);
+    println!("{alone} bytes per written name, and {replicated} with a replica");
+    assert!(alone < 30 && (60..150).contains(&(replicated - alone)));
 }
 
 /// Nests `depth` writes, which take turns among `names` locks.
