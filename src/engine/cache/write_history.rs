@@ -132,7 +132,7 @@ mod tests {
         history.end(1);
 
         let recent = history.targets(LostWrites::Since(start + WRITE_HISTORY));
-        assert_eq!(recent.locks, ["running".into(), "long".into()]);
+        assert_eq!(recent.locks, ["running", "long"].map(Arc::<str>::from));
         assert!(recent.stems.is_empty());
         for lost in [LostWrites::Since(start), LostWrites::Unknown] {
             let all = history.targets(lost);
