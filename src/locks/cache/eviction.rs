@@ -115,9 +115,16 @@ impl Usage {
     /// Does not write to a popular entry, and may lose one of two concurrent hits.
     pub fn record_hit(&self) {
         let activity = self.activity.load(Relaxed);
-        if activity != MAX_HITS {
-            self.activity.store(MAX_HITS.min(activity % ONE_SCAN + 1), Relaxed);
+        match activity {
+            MAX_HITS => {}
+            ..MAX_HITS => self.activity.store(activity + 1, Relaxed),
+            _ => self.record_hit_after_scan(activity),
         }
+    }
+
+    #[cold]
+    fn record_hit_after_scan(&self, activity: u8) {
+        self.activity.store(MAX_HITS.min(activity % ONE_SCAN + 1), Relaxed);
     }
 
     /// Returns the number of scans since the last hit, including this one.
