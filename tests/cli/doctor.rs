@@ -385,7 +385,7 @@ async fn says_whether_replication_offsets_are_visible() -> Result {
     fixture
         .run(&doctor)
         .await?
-        .assert_code(0)
+        .assert_code(1) // the other settings cannot be checked either
         .assert_stdout("WARN  replication offsets: hidden");
     Ok(())
 }
