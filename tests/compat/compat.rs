@@ -1,11 +1,15 @@
 //! The released builds and the current one share locks and data.
 //!
 //! [`rolling_upgrade`] runs two builds side by side. [`stored_data`] opens what a release has left
-//! on the server. The other files are scenarios that `rolling_upgrade` includes once per release.
+//! on the server. Most other files are scenarios that `rolling_upgrade` includes once per release.
 
 #[macro_use]
 #[path = "../support/clients.rs"]
 mod clients;
+#[macro_use]
+mod common_data;
+#[macro_use]
+mod directions;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -1,33 +1,10 @@
 //! Each released build and the current one share locks and data on every backend.
 
-/// The builds have distinct types, so the scenarios in `$file` are compiled for each direction.
-macro_rules! both_directions {
-    ($name:ident, $release:ident, $file:literal) => {
-        mod $name {
-            mod upgrade {
-                use {lockwright as second_build, $release as first_build};
-                include!($file);
-            }
-
-            mod rollback {
-                use {lockwright as first_build, $release as second_build};
-                include!($file);
-            }
-
-            /// The released build goes first, so that it is the one that installs any schema.
-            pub async fn run(url: &str) -> anyhow::Result<()> {
-                upgrade::run(url, concat!(stringify!($name), "-upgrade")).await?;
-                rollback::run(url, concat!(stringify!($name), "-rollback")).await
-            }
-        }
-    };
-}
-
 #[cfg(feature = "older-releases")]
 mod with_0_1_0_first {
     both_directions!(common, v0_1_0_first, "scenarios.rs");
     use common::run;
-    on_backends!(redis, redisson, postgres, etcd, zookeeper);
+    on_backends!(redis, redisson, postgres, etcd); // and `first_zookeeper.rs`
 
     mod many_readers {
         use v0_1_0_first as released;

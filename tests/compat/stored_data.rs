@@ -2,87 +2,24 @@
 //!
 //! The release connects first, so on a SQL server it installs its own schema.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result};
 use lockwright::{Client, LockError};
 
+use crate::common_data::*;
 use crate::support::server::Server;
 use crate::support::time::with_timeout;
-
-const HOUR: Duration = Duration::from_secs(3600);
-const VALUE: &str = "11 pairs, ü";
-
-/// Stores what every release can store, closes the client, and checks it with the current build.
-macro_rules! store_and_open_common_data {
-    ($old:expr, $url:expr) => {{
-        let token = $old.lock("stock").await?.token();
-        let has_values = !$url.starts_with("redisson");
-        if has_values {
-            $old.fenced("stock").set(token, VALUE).await?;
-        }
-        let mut kept_token = None;
-        if !$url.starts_with("zookeeper") {
-            let guard = $old.lock("kept").await?;
-            kept_token = Some(guard.token());
-            guard.keep_for(HOUR).await?;
-        }
-        $old.close().await;
-
-        let new = Client::connect($url).await?;
-        let guard = with_timeout("the released lock", new.lock("stock").lock()).await?;
-        assert!(guard.token() > token, "the token fell");
-        guard.unlock().await?;
-        if has_values {
-            value_keeps_its_token(&new, token).await?;
-        }
-        if let Some(token) = kept_token {
-            kept_hold_excludes(&new, token).await?;
-        }
-        new
-    }};
-}
-
-async fn value_keeps_its_token(client: &Client, token: i64) -> Result<()> {
-    let value = client.fenced("stock");
-    assert_eq!(value.get().await?.as_deref(), Some(VALUE));
-    assert_eq!(value.set(token - 1, "stale").await, Err(LockError::Lost));
-    value.set(token + 1, "10 pairs").await?;
-    assert_eq!(value.get().await?.as_deref(), Some("10 pairs"));
-    Ok(())
-}
-
-async fn kept_hold_excludes(client: &Client, token: i64) -> Result<()> {
-    let lock = client.lock("kept");
-    assert!(lock.try_lock().await?.is_none());
-    let seen = client.inspect("kept").await?.pop().context("the lock")?;
-    assert!(seen.holders[0].client.ends_with("/kept"));
-    assert!(seen.holders[0].left > Some(HOUR / 2));
-    client.force_release(&seen).await?;
-    let guard = with_timeout("the forced release", lock.lock()).await?;
-    assert!(guard.token() > token, "the token fell");
-    Ok(guard.unlock().await?)
-}
 
 mod of_0_1_0_first {
     use super::*;
     use crate::support::service::{Service, zookeeper_shell};
 
-    on_backends!(redis, redisson, postgres, etcd);
-    #[cfg(feature = "older-releases")]
-    on_backends!(zookeeper);
+    on_backends!(redis, redisson, postgres, etcd); // and `first_zookeeper.rs`
 
     async fn run(url: &str) -> Result<()> {
         let old = v0_1_0_first::Client::connect(url).await?;
         store_and_open_common_data!(old, url);
         Ok(())
     }
-
-    /// A fenced value is all that outlasts a ZooKeeper session. This one is written without
-    /// 0.1.0-first, whose ZooKeeper client is slow to build.
-    const ZNODE: &str = "/stock%value";
-    const ZNODE_TOKEN: i64 = 640;
-    const ZNODE_DATA: &str = "640 11 pairs";
 
     #[tokio::test(flavor = "multi_thread")]
     async fn recorded_znode() -> Result<()> {
@@ -95,17 +32,6 @@ mod of_0_1_0_first {
         assert_eq!(stale, Err(LockError::Lost));
         value.set(ZNODE_TOKEN + 1, "10 pairs").await?;
         assert_eq!(value.get().await?.as_deref(), Some("10 pairs"));
-        Ok(())
-    }
-
-    #[cfg(feature = "older-releases")]
-    #[tokio::test(flavor = "multi_thread")]
-    async fn recorded_znode_is_what_the_release_writes() -> Result<()> {
-        let server = Service::zookeeper();
-        let old = v0_1_0_first::Client::connect(server.url()).await?;
-        old.fenced("stock").set(ZNODE_TOKEN, "11 pairs").await?;
-        let output = zookeeper_shell(server.port(), &[format!("get {ZNODE}")]);
-        assert!(output.lines().any(|line| line == ZNODE_DATA), "{output}");
         Ok(())
     }
 }
