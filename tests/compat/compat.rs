@@ -10,10 +10,11 @@ mod clients;
 mod common_data;
 #[macro_use]
 mod directions;
+mod shared_servers;
 #[path = "../support/mod.rs"]
 mod support;
 
-/// Defines a test for each backend, which starts it and passes its URL to `run`.
+/// Defines a test for each backend, which passes `run` the URL of an empty server, database or path.
 macro_rules! on_backends {
     ($($backend:ident),+) => {
         $(#[tokio::test(flavor = "multi_thread")]
@@ -43,15 +44,25 @@ macro_rules! on_backends {
         let cluster = crate::support::cluster::Cluster::start(3, 0).await;
         run(&cluster.redisson_url()).await
     }};
+    (@run postgres) => {
+        run(&crate::shared_servers::new_postgres_url()).await
+    };
     (@run postgres_socket) => {{
-        let server = crate::support::service::Service::postgres_with_socket();
-        run(&format!("{}?host={}", server.url(), server.directory().display())).await
+        use crate::shared_servers::{POSTGRES, new_postgres_url};
+        let directory = POSTGRES.service.directory();
+        run(&format!("{}?host={}", new_postgres_url(), directory.display())).await
     }};
+    (@run mysql) => {
+        run(&crate::shared_servers::new_mysql_url().await).await
+    };
     (@run mysql_socket) => {{
-        let server = crate::support::service::Service::mysql();
-        let socket = server.directory().join("socket");
-        run(&format!("{}?socket={}", server.url(), socket.display())).await
+        use crate::shared_servers::{MYSQL, new_mysql_url};
+        let socket = MYSQL.service.directory().join("socket");
+        run(&format!("{}?socket={}", new_mysql_url().await, socket.display())).await
     }};
+    (@run zookeeper) => {
+        run(&crate::shared_servers::new_zookeeper_url()).await
+    };
     (@run $service:ident) => {{
         let server = crate::support::service::Service::$service();
         run(&server.url()).await

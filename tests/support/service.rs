@@ -27,6 +27,13 @@ pub struct Service {
     peer_ports: Vec<u16>,
 }
 
+/// A server for a `static`, which is never dropped.
+pub struct StaticService {
+    pub service: Service,
+    /// Kills the server and deletes its directory when its input closes, which this process's exit does.
+    reaper: Child,
+}
+
 struct Kind {
     /// A URL template, in which `PORT` is replaced by the server's port.
     url: &'static str,
@@ -196,6 +203,23 @@ impl Service {
             };
             peers.map(start).map(|member| member.join().expect("start a cluster member"))
         })
+    }
+
+    pub fn until_exit(self) -> StaticService {
+        // The pause lets the server's children end, so that they create no more files.
+        let script = r#"read -r _; kill -s "$1" "$2"; sleep 1; rm -rf "$3""#;
+        let reaper = Command::new("sh")
+            .args(["-c", script, "reaper", self.kind.kill_signal])
+            .arg(self.child.id().to_string())
+            .arg(self.directory())
+            .process_group(0) // survives Ctrl-C
+            .stdin(Stdio::piped())
+            .spawn()
+            .expect("sh must be installed");
+        StaticService {
+            service: self,
+            reaper,
+        }
     }
 
     pub fn signal(&self, name: &str) {
