@@ -31,7 +31,11 @@ struct Speedup {
 impl fmt::Display for Speedup {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let [median, lowest, highest] = [self.median, self.lowest, self.highest].map(three_digits);
-        write!(f, "{median}x ({lowest} to {highest})")
+        if (self.lowest..=self.highest).contains(&1.0) {
+            write!(f, "level ({lowest} to {highest})")
+        } else {
+            write!(f, "{median}x ({lowest} to {highest})")
+        }
     }
 }
 
