@@ -1,7 +1,10 @@
 //! After a failover, a writer repeats the invalidations that were lost, and no others.
 
+use std::pin::pin;
+
 use futures_util::future::try_join_all;
 use lockwright::{Cache, Client};
+use tokio::time::timeout;
 
 use crate::harness::{command, connect};
 use crate::support::cluster::Cluster;
@@ -210,6 +213,32 @@ async fn failed_repetition_is_tried_again_after_the_next_failover() -> Result {
     proxy.redirect_after(0, third.port());
     proxy.disconnect();
     eventually("the repetition", || logged(&third, "{lost:a}") > 0).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn repetition_behind_a_proxy_leaves_plain_readers_alone() -> Result {
+    let mut servers = Failover::start(Route::Proxy).await;
+    let writer = connect(servers.url()).await;
+    let _busy = writer.lock("busy").await?;
+    let reader = connect(servers.promote().await).await;
+    for name in ["plain", "unread"] {
+        writer.rw_lock(name).write().await?.unlock().await?;
+    }
+    let _held = reader.rw_lock("plain").read().await?;
+    start_log(servers.new_primary());
+    servers.finish();
+
+    let mut repetition = pin!(async {
+        let primary = servers.new_primary();
+        eventually("the repetition", || logged(primary, "{unread}") > 0).await;
+        wait_for_checkpoint(primary).await;
+    });
+    while timeout(SECOND / 20, &mut repetition).await.is_err() {
+        let guard = reader.rw_lock("plain").read().try_lock().await?;
+        guard.expect("no writer waits").unlock().await?;
+    }
     Ok(())
 }
 
