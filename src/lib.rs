@@ -141,6 +141,8 @@ mod support;
 mod manual {
     #[doc = include_str!("../README.md")]
     struct Readme;
+    #[doc = include_str!("../docs/caching.md")]
+    struct Caching;
     #[doc = include_str!("../docs/configuration.md")]
     struct Configuration;
     #[doc = include_str!("../docs/errors.md")]
@@ -159,6 +161,8 @@ mod manual {
     struct ScheduledJobs;
     #[doc = include_str!("../docs/testing.md")]
     struct Testing;
+    #[doc = include_str!("../docs/writing.md")]
+    struct Writing;
 }
 
 pub use backend::Credentials;

@@ -45,7 +45,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// # }
 /// ```
 ///
-/// This candidate campaigns again after it is deposed, and after an outage:
+/// This candidate campaigns again after it is deposed, and after an outage. A panic in `lead` resigns
+/// and ends the loop, so `lead` should run each of its jobs in a task.
 ///
 /// ```
 /// use lockwright::{Client, LockError, WithError};

@@ -41,7 +41,8 @@ impl Lock {
     /// The re-entries within a [`call`](Lock::call) end together with it. The work of
     /// [`call_to_completion`](Lock::call_to_completion) continues without the lock, so limit a write
     /// from within: with the database's `statement_timeout`, and a longer `tokio::time::timeout` in
-    /// case the database goes silent.
+    /// case the database goes silent. In case this host does, also set PostgreSQL's
+    /// `idle_in_transaction_session_timeout`.
     ///
     /// # Examples
     ///
