@@ -46,7 +46,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// ```
 ///
 /// This candidate campaigns again after it is deposed, and after an outage. A panic in `lead` resigns
-/// and ends the loop, so `lead` should run each of its jobs in a task.
+/// and ends the loop, so run `campaign` in a task, and start it again after a panic.
 ///
 /// ```
 /// use lockwright::{Client, LockError, WithError};
