@@ -7,9 +7,12 @@
 //! DATABASE_URL=postgres://postgres@127.0.0.1/postgres cargo run --features postgres --example leader
 //! ```
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use lockwright::{Client, Held};
-use tokio_postgres::{Client as Database, NoTls};
+use tokio::time::timeout;
+use tokio_postgres::{Client as Database, Config, NoTls};
 
 mod support;
 
@@ -19,15 +22,22 @@ const SCHEMA: &str = "
     CREATE TABLE example_started_job (name TEXT);
     INSERT INTO example_scheduler VALUES (0)";
 
+const WRITE_LIMIT: Duration = Duration::from_secs(8);
+/// Without the second, a leader that goes silent in a transaction blocks its successors for hours.
+const TIMEOUTS: &str = "-c statement_timeout=5s -c idle_in_transaction_session_timeout=10s";
+
+/// Stands in for a connection pool.
 async fn database() -> Result<Database> {
-    let (db, connection) = tokio_postgres::connect(&std::env::var("DATABASE_URL")?, NoTls).await?;
+    let mut config: Config = std::env::var("DATABASE_URL")?.parse()?;
+    let (db, connection) = config.options(TIMEOUTS).connect(NoTls).await?;
     tokio::spawn(connection);
     Ok(db)
 }
 
 /// Records a job, in a transaction that checks the leader's term before it does anything else. The
 /// `UPDATE` also waits for a predecessor's transaction, so any read after it is up to date.
-async fn start_job(db: &mut Database, term: i64, job: &str) -> Result<()> {
+async fn start_job(term: i64, job: &str) -> Result<()> {
+    let mut db = database().await?;
     let transaction = db.transaction().await?;
     let updated_rows = transaction
         .execute(
@@ -44,13 +54,13 @@ async fn start_job(db: &mut Database, term: i64, job: &str) -> Result<()> {
 
 /// Waits to be elected, starts one job, and resigns. Returns the term.
 async fn schedule(name: &'static str) -> Result<i64> {
-    let (client, mut db) = (Client::connect(support::url()).await?, database().await?);
+    let client = Client::connect(support::url()).await?;
     let lock = client.lock("scheduler");
     // `call` ends the term as soon as the lock is lost. Each write re-enters it, and finishes.
     let lead = async |held: Held| {
         println!("{name} leads");
-        let write = async move |held: Held| start_job(&mut db, held.token(), name).await;
-        lock.call_to_completion(write).await?;
+        let write = start_job(held.token(), name);
+        lock.call_to_completion(async |_| timeout(WRITE_LIMIT, write).await?).await?;
         Ok(held.token())
     };
     lock.call(lead).await
@@ -58,12 +68,11 @@ async fn schedule(name: &'static str) -> Result<i64> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let mut db = database().await?;
-    db.batch_execute(SCHEMA).await?;
+    database().await?.batch_execute(SCHEMA).await?;
     let (one, two, three) = tokio::try_join!(schedule("one"), schedule("two"), schedule("three"))?;
 
     // Simulate the first leader resuming after a long pause.
-    let stale = start_job(&mut db, one.min(two).min(three), "stale").await;
+    let stale = start_job(one.min(two).min(three), "stale").await;
     println!(
         "the deposed leader was rejected: {}",
         stale.expect_err("a stale term should be rejected")
