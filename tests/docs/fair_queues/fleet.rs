@@ -1,12 +1,14 @@
 //! Hosts that run the guide's loop on Redis and PostgreSQL. A test can pause any job while it runs.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use tokio::task::JoinHandle;
 use tokio_postgres::Transaction;
 
 use super::*;
-use crate::database::{connect, create_tables, pool, until, until_blocked};
+use crate::database::{connect, create_database, create_tables, until, until_blocked};
+use crate::failures::{Failure, REFUSED_STATEMENT};
 use crate::support::server::Server;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
@@ -16,15 +18,27 @@ const RECORDS: &str = "
     CREATE SEQUENCE runs;
     CREATE TABLE deployed (run BIGINT NOT NULL, version BIGINT NOT NULL)";
 
-/// Waits for as long as the test holds the advisory lock with the version's number.
+/// The defect of a job that returns `Ok` after a failed statement.
+pub const HIDES_REFUSAL: &str = "HidesRefusal";
+
+/// Waits for as long as the test holds the advisory lock with the version's number. It then shows
+/// the defect that [`Fleet::spoil`] has appended to that number.
 pub async fn deploy(transaction: &Transaction<'_>, version: &str) -> Result<()> {
+    let (version, defect) = version.split_once(' ').unwrap_or((version, ""));
     let version: i64 = version.parse()?;
     let record = "INSERT INTO deployed VALUES (nextval('runs'), $1)";
     transaction.execute(record, &[&version]).await?;
-    transaction
-        .execute("SELECT pg_advisory_xact_lock_shared($1)", &[&version])
-        .await?;
-    Ok(())
+    let pause =
+        format!("SET LOCAL statement_timeout = 0; SELECT pg_advisory_xact_lock_shared({version})");
+    transaction.batch_execute(&pause).await?;
+    if defect == HIDES_REFUSAL {
+        let _ = transaction.batch_execute(REFUSED_STATEMENT).await;
+    }
+    match Failure::ALL.into_iter().find(|failure| format!("{failure:?}") == defect) {
+        Some(Failure::DatabaseRefuses) => Ok(transaction.batch_execute(REFUSED_STATEMENT).await?),
+        Some(failure) => failure.strike_work(WRITE_LIMIT).await,
+        None => Ok(()),
+    }
 }
 
 pub struct Host {
@@ -35,7 +49,7 @@ pub struct Host {
 impl Host {
     pub async fn start(redis_url: &str, postgres_url: &str) -> Result<Self> {
         let (client, stop) = (Client::connect(redis_url).await?, CancellationToken::new());
-        let runner = run_jobs(client.clone(), pool(postgres_url).await?, stop.clone());
+        let runner = run_jobs(client.clone(), Pool::new(postgres_url)?, stop.clone());
         let process = tokio::spawn(async move {
             runner.await;
             client.close().await;
@@ -51,25 +65,31 @@ impl Host {
 
 pub struct Fleet {
     pub redis: Server,
-    pub postgres: Service,
+    _postgres: Arc<Service>,
+    pub database_url: String,
     pub database: tokio_postgres::Client,
 }
 
 impl Fleet {
     pub async fn start() -> Result<Self> {
-        let (redis, postgres) = (Server::start(), Service::postgres());
-        let database = connect(&postgres.url()).await?;
+        Self::start_on(Arc::new(Service::postgres())).await
+    }
+
+    pub async fn start_on(postgres: Arc<Service>) -> Result<Self> {
+        let (redis, database_url) = (Server::start(), create_database(&postgres).await?);
+        let database = connect(&database_url).await?;
         create_tables(&database, &["writing.md", "fair-queues.md"]).await?;
         database.batch_execute(RECORDS).await?;
         Ok(Self {
             redis,
-            postgres,
+            _postgres: postgres,
+            database_url,
             database,
         })
     }
 
     pub async fn host(&self) -> Result<Host> {
-        Host::start(&self.redis.url(), &self.postgres.url()).await
+        Host::start(&self.redis.url(), &self.database_url).await
     }
 
     pub async fn submit(&self, versions: RangeInclusive<i64>) -> Result<()> {
@@ -77,6 +97,13 @@ impl Fleet {
             let insert = "INSERT INTO job (version) VALUES ($1)";
             self.database.execute(insert, &[&version.to_string()]).await?;
         }
+        Ok(())
+    }
+
+    /// Gives every run of a job this defect: [`HIDES_REFUSAL`], or the name of a [`Failure`].
+    pub async fn spoil(&self, id: i64, defect: &str) -> Result<()> {
+        let append = "UPDATE job SET version = version || ' ' || $2 WHERE id = $1";
+        assert_eq!(self.database.execute(append, &[&id, &defect]).await?, 1);
         Ok(())
     }
 

@@ -1,6 +1,9 @@
-//! The table of jobs in `docs/fair-queues.md`. Its tests are in the modules below.
+//! The code of `docs/fair-queues.md`. Its tests are in the modules below.
 
 mod fleet;
+mod pool;
+mod queue;
+mod running;
 mod table;
 mod waiters;
 
@@ -25,10 +28,16 @@ async fn run_jobs(client: Client, pool: Pool, stop: CancellationToken) {
         };
         let pool = pool.clone();
         let work = async move |held| timeout(WRITE_LIMIT, run_oldest(pool, held)).await?;
-        match async { acquired?.call_to_completion(work).await }.await {
-            Ok(true) => continue,
-            Ok(false) => {}
-            Err(error) => tracing::error!("a turn has failed: {error:#}"),
+        // In a task, so that a job's panic does not end this loop.
+        let turn = tokio::spawn(async {
+            let guard = acquired?;
+            guard.call_to_completion(work).await
+        });
+        match turn.await {
+            Ok(Ok(true)) => continue,
+            Ok(Ok(false)) => {} // the table is empty
+            Ok(Err(error)) => tracing::error!("a turn has failed: {error:#}"),
+            Err(panic) => tracing::error!("a job has panicked: {panic}"),
         }
         sleep(Duration::from_secs(1)).await;
     }
@@ -36,7 +45,7 @@ async fn run_jobs(client: Client, pool: Pool, stop: CancellationToken) {
 
 /// Returns `false` if there is no job.
 async fn run_oldest(pool: Pool, held: Held) -> Result<bool> {
-    let mut connection = pool.lock().await;
+    let mut connection = pool.get().await?;
     let transaction = connection.transaction().await?;
     fence(&transaction, held.name(), held.token()).await?;
     let take = "DELETE FROM job WHERE id = (SELECT id FROM job ORDER BY id LIMIT 1 FOR UPDATE)
@@ -47,4 +56,29 @@ async fn run_oldest(pool: Pool, held: Held) -> Result<bool> {
     deploy(&transaction, job.get("version")).await?;
     transaction.commit().await?;
     Ok(true)
+}
+
+async fn run_in_pool<F>(
+    client: &Client,
+    id: u64,
+    limit: Duration,
+    job: impl FnOnce(Held) -> F + Send + 'static,
+) -> Result<()>
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    let parcel = client.lock(format!("parcel:{id}"));
+    let workers = client.semaphore("workers", 4).fair();
+    let limited = async move |held| timeout(limit, job(held)).await?;
+
+    // Lock the parcel first, so that a second job for it waits without occupying a worker.
+    let guard = parcel.lock().await?;
+    guard
+        .call(async |_| {
+            // Then wait for a worker.
+            let worker = workers.lock().await?;
+            // Re-enter the parcel's lock, so that the job receives its name and token.
+            worker.call(|_| parcel.call_to_completion(limited)).await
+        })
+        .await
 }

@@ -1,9 +1,13 @@
 //! Jobs from a table run in order, whatever happens to their runners or to Redis.
 
-use super::fleet::{Fleet, Host};
+use std::sync::Arc;
+
+use super::fleet::{Fleet, HIDES_REFUSAL, Host};
 use super::*;
-use crate::database::connect;
-use crate::support::proxy::Proxy;
+use crate::database::{connect, until};
+use crate::failures::{Failure, Network, run_each};
+use crate::support::service::Service;
+use crate::support::time::with_timeout_after;
 
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
@@ -42,10 +46,68 @@ async fn rolling_restart_keeps_the_order() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "needs Redis and PostgreSQL"]
+fn each_failure_keeps_the_order() {
+    let postgres = Arc::new(Service::postgres());
+    run_each(&Failure::ALL, async |failure| {
+        let fleet = Fleet::start_on(postgres.clone()).await?;
+        match failure {
+            Failure::WorkFails
+            | Failure::WorkPanics
+            | Failure::WorkHangs
+            | Failure::WorkOutlastsLimit
+            | Failure::DatabaseRefuses => {
+                hopeless_job_repeats_until_it_is_deleted(fleet, &format!("{failure:?}")).await
+            }
+            Failure::CallerHangsUp => job_of_a_dropped_loop_finishes(fleet).await,
+            Failure::HostIsKilled => job_of_a_dead_host_runs_again(fleet, Network::kill).await,
+            Failure::HostGoesSilent => {
+                job_of_a_dead_host_runs_again(fleet, Network::go_silent).await
+            }
+            Failure::RedisRestarts => second_holder_waits_at_the_fence(fleet).await,
+        }
+    });
+}
+
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
-async fn restart_of_redis_without_data_keeps_the_order() -> Result<()> {
-    let mut fleet = Fleet::start().await?;
+async fn ok_after_a_failed_statement_does_not_remove_the_job() -> Result<()> {
+    hopeless_job_repeats_until_it_is_deleted(Fleet::start().await?, HIDES_REFUSAL).await
+}
+
+/// There is only one host, so its loop has to survive.
+async fn hopeless_job_repeats_until_it_is_deleted(fleet: Fleet, defect: &str) -> Result<()> {
+    fleet.submit(1..=3).await?;
+    fleet.spoil(1, defect).await?;
+    let host = fleet.host().await?;
+    until("a second run", async || Ok(fleet.runs().await? >= 2)).await?;
+    assert!(fleet.database.query("SELECT FROM deployed", &[]).await?.is_empty());
+
+    let delete = fleet.database.execute("DELETE FROM job WHERE id = 1", &[]);
+    assert_eq!(
+        with_timeout_after("that run to end", WRITE_LIMIT, delete).await?,
+        1
+    );
+    assert_eq!(fleet.deployed().await?, [2, 3]);
+    host.stop().await
+}
+
+async fn job_of_a_dropped_loop_finishes(fleet: Fleet) -> Result<()> {
+    fleet.pause(1).await?;
+    fleet.submit(1..=3).await?;
+    let dropped = fleet.host().await?;
+    fleet.until_blocked(1).await?;
+    dropped.process.abort();
+    assert!(dropped.process.await.is_err());
+    fleet.resume(1).await?;
+    let _successor = fleet.host().await?;
+    assert_eq!(fleet.deployed().await?, [1, 2, 3]);
+    assert_eq!(fleet.runs().await?, 3);
+    Ok(())
+}
+
+async fn second_holder_waits_at_the_fence(mut fleet: Fleet) -> Result<()> {
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
     let _hosts = [fleet.host().await?, fleet.host().await?];
@@ -54,7 +116,7 @@ async fn restart_of_redis_without_data_keeps_the_order() -> Result<()> {
 
     fleet.redis.restart();
     let _newcomer = fleet.host().await?;
-    fleet.until_blocked(2).await?; // a second holder waits at the fence
+    fleet.until_blocked(2).await?;
     assert_eq!(fleet.runs().await?, 3);
     fleet.resume(3).await?;
     assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
@@ -62,25 +124,21 @@ async fn restart_of_redis_without_data_keeps_the_order() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-#[ignore = "needs Redis and PostgreSQL"]
-async fn job_of_a_crashed_host_runs_again_before_later_ones() -> Result<()> {
-    let fleet = Fleet::start().await?;
+async fn job_of_a_dead_host_runs_again(fleet: Fleet, die: fn(&Network)) -> Result<()> {
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
-    let links = [fleet.redis.port(), fleet.postgres.port()].map(Proxy::to);
-    let redis_url = format!("{}?lease=5s", links[0].url());
-    let crashed = Host::start(&redis_url, &fleet.postgres.url_at(links[1].port())).await?;
+    let mut network = Network::default();
+    let redis_url = network.route(&fleet.redis.url()) + "?lease=5s";
+    let crashed = Host::start(&redis_url, &network.route(&fleet.database_url)).await?;
     fleet.until_blocked(1).await?;
     let _survivor = fleet.host().await?;
     fleet.until_queued(1).await?;
 
-    for link in &links {
-        link.refuse(true);
-        link.disconnect();
-    }
+    die(&network);
     crashed.process.abort();
     fleet.resume(3).await?;
+    let row_is_free = fleet.database.batch_execute("SELECT FROM job WHERE id = 3 FOR UPDATE");
+    with_timeout_after("its transaction to end", WRITE_LIMIT, row_is_free).await?;
     assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
     assert_eq!(fleet.runs().await?, 11);
     Ok(())
@@ -108,7 +166,7 @@ async fn delete_cancels_a_queued_job_but_not_a_running_one() -> Result<()> {
     let _host = fleet.host().await?;
     fleet.until_blocked(1).await?;
 
-    let operator = connect(&fleet.postgres.url()).await?;
+    let operator = connect(&fleet.database_url).await?;
     let cancel = async |version: &str| {
         anyhow::Ok(operator.execute("DELETE FROM job WHERE version = $1", &[&version]).await?)
     };

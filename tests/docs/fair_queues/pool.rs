@@ -1,0 +1,53 @@
+//! The fenced jobs of a pool run together only if each fences a lock of its own.
+
+use futures_util::future::try_join_all;
+
+use super::fleet::Fleet;
+use super::queue::NO_LIMIT;
+use super::*;
+use crate::database::connect;
+
+/// Its connection has no timeouts, so that it waits for as long as the test needs.
+async fn write(database_url: String, held: Held) -> Result<()> {
+    let mut connection = connect(&database_url).await?;
+    let transaction = connection.transaction().await?;
+    fence(&transaction, held.name(), held.token()).await?;
+    deploy(&transaction, "1").await?;
+    Ok(transaction.commit().await?)
+}
+
+/// Waits until four jobs are in their transactions, and returns how many have passed the fence.
+async fn count_running(fleet: &Fleet) -> Result<i64> {
+    fleet.until_blocked(4).await?;
+    let running = fleet.runs().await?;
+    fleet.resume(1).await?;
+    Ok(running)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn jobs_that_fence_their_own_locks_run_four_at_a_time() -> Result<()> {
+    let fleet = Fleet::start().await?;
+    let client = Client::connect(fleet.redis.url()).await?;
+    fleet.pause(1).await?;
+    let url = fleet.database_url.clone();
+    let write = move |held| write(url, held);
+    let jobs = try_join_all((0..6).map(|id| run_in_pool(&client, id, NO_LIMIT, write.clone())));
+    let (_, running) = tokio::try_join!(jobs, count_running(&fleet))?;
+    assert_eq!(running, 4);
+    assert_eq!(fleet.deployed().await?.len(), 6);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn jobs_that_fence_the_pool_run_one_at_a_time() -> Result<()> {
+    let fleet = Fleet::start().await?;
+    let workers = Client::connect(fleet.redis.url()).await?.semaphore("workers", 4).fair();
+    fleet.pause(1).await?;
+    let write = |held| write(fleet.database_url.clone(), held);
+    let jobs = try_join_all((0..4).map(|_| workers.call_to_completion(write)));
+    let (_, running) = tokio::try_join!(jobs, count_running(&fleet))?;
+    assert_eq!(running, 1);
+    Ok(())
+}
