@@ -4,10 +4,12 @@
 //! It runs until Ctrl-C or SIGTERM, and can start while Redis is down.
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
+use futures_util::FutureExt;
 use lockwright::{Client, Lock, current_slot};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -42,7 +44,8 @@ async fn main() -> Result<()> {
 async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
     loop {
         let slot = current_slot(PERIOD)?;
-        while let Err(error) = lock.call_once(slot, |_| send_unsent(lock, invoices)).await {
+        let job = |_| catch_panic(send_unsent(lock, invoices));
+        while let Err(error) = lock.call_once(slot, job).await {
             eprintln!("the job has failed, and will be retried: {error:#}");
             sleep(RETRY_DELAY).await;
         }
@@ -51,6 +54,13 @@ async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
         let until_next = (slot + PERIOD).duration_since(SystemTime::now());
         sleep(until_next.unwrap_or_default()).await;
     }
+}
+
+/// Otherwise one invoice that panics would end the runner on every host. Unlike a spawned task,
+/// the job still stops when its caller is dropped.
+async fn catch_panic(job: impl Future<Output = Result<()>>) -> Result<()> {
+    let outcome = AssertUnwindSafe(job).catch_unwind().await;
+    outcome.unwrap_or_else(|_| bail!("the job has panicked"))
 }
 
 /// Ends at the first error, so that an outage neither repeats many invoices nor completes the slot.
@@ -63,6 +73,9 @@ async fn send_unsent(lock: &Lock, invoices: &Invoices) -> Result<()> {
 }
 
 /// Stands in for the database that all hosts share. Here, each process has its own.
+///
+/// On PostgreSQL, set `idle_in_transaction_session_timeout` above [`STEP_LIMIT`]. Otherwise a host
+/// that goes silent within a transaction keeps its rows locked for hours.
 #[derive(Clone)]
 struct Invoices {
     unsent: Arc<Mutex<BTreeSet<u64>>>,
@@ -78,7 +91,8 @@ impl Invoices {
         Ok(self.unsent.lock().unwrap().iter().copied().collect())
     }
 
-    /// A permanent failure is progress too. As an error, it would block all later invoices.
+    /// A rejected invoice is marked too, or it would block all later ones. An error of the database
+    /// is always returned, because it aborts the transaction.
     async fn send_and_mark(self, id: u64) -> Result<()> {
         match send(id).await? {
             Delivery::Accepted => self.mark(id, "sent").await,

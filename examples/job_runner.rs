@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 mod support;
 
@@ -17,19 +17,22 @@ const JOBS: [&str; 6] = [
     "thumbnails",
     "letters",
 ];
+/// Ends a job that hangs, which would otherwise keep its permit.
+const JOB_LIMIT: Duration = Duration::from_secs(8);
 
 fn workers(client: &Client) -> Lock {
     client.semaphore("workers", 2).fair().lease(Duration::from_secs(10)) // bounds the delay after a crash
 }
 
 async fn run(client: Client, job: &'static str) -> Result<()> {
-    let work = async move |_| {
+    let work = async move {
         println!("started {job}");
         sleep(Duration::from_millis(200)).await;
         println!("finished {job}");
         Ok(())
     };
-    workers(&client).label(job).call_to_completion(work).await
+    let limited = async |_| timeout(JOB_LIMIT, work).await?;
+    workers(&client).label(job).call_to_completion(limited).await
 }
 
 /// Returns the labels of the waiting jobs, as `lockwright ls` shows them.
@@ -55,5 +58,8 @@ async fn main() -> Result<()> {
     println!("queued: {}", queue(&operator).await?.join(", "));
 
     workers(&operator).resize(2).await?;
-    try_join_all(runs).await?.into_iter().collect()
+    // `try_join_all` would end the process, and all other jobs, as soon as one of them panics.
+    let results = join_all(runs).await;
+    join_all(hosts.iter().map(Client::close)).await;
+    results.into_iter().try_for_each(|result| result?)
 }

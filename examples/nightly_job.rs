@@ -4,10 +4,13 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
 use lockwright::{Client, current_slot};
+use tokio::time::timeout;
 
 mod support;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Ends a job that hangs, which would otherwise keep its lock.
+const JOB_LIMIT: Duration = Duration::from_secs(8);
 
 async fn send_report(host: u32) -> Result<()> {
     ensure!(host != 1, "the mail server is down");
@@ -17,8 +20,9 @@ async fn send_report(host: u32) -> Result<()> {
 async fn nightly(host: u32, scheduled: SystemTime) -> Result<()> {
     let client = Client::connect(support::url()).await?;
     let report = client.lock("nightly-report");
-    // The job and its record outlive this caller. Only the loss of the lock cancels the job.
-    let once = |_| report.call_once(scheduled, move |_| send_report(host));
+    let job = async move |_| timeout(JOB_LIMIT, send_report(host)).await?;
+    // The job and its record outlive this caller. Only its limit or a lost lock cancels the job.
+    let once = |_| report.call_once(scheduled, job);
     match report.call_to_completion(once).await {
         Ok(Some(())) => println!("host {host}: sent the report"),
         Ok(None) => println!("host {host}: skipped, the report is already sent"),

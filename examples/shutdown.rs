@@ -3,15 +3,21 @@
 //!
 //! Press Ctrl-C while it works, or send it a SIGTERM, as systemd and Kubernetes do.
 
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Client, Lock};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 mod support;
+
+/// Ends a job that hangs, which would otherwise keep its lock.
+const JOB_LIMIT: Duration = Duration::from_secs(8);
 
 /// Leaves the queue when `stop` completes, but lets a job finish. The job should be one write,
 /// because it continues even if its lock is lost.
@@ -30,9 +36,25 @@ async fn run(
     guard.call_to_completion(|_| job).await.map(|()| true)
 }
 
+/// Catches a job's panic, which would end the others. Spawned tasks would queue in any order.
+async fn run_all(
+    queue: Lock,
+    stop: CancellationToken,
+    jobs: impl Iterator<Item = impl Future<Output = Result<()>> + Send + 'static>,
+) -> Vec<Result<bool>> {
+    let runs = jobs.map(async |job| {
+        let limited = async { timeout(JOB_LIMIT, job).await? };
+        let turn = run(queue.clone(), stop.cancelled(), limited);
+        let outcome = AssertUnwindSafe(turn).catch_unwind().await;
+        outcome.unwrap_or_else(|_| bail!("the job has panicked"))
+    });
+    // `try_join_all` would stop waiting for the running job as soon as a queued one fails.
+    join_all(runs).await
+}
+
 async fn job() -> Result<()> {
     println!("job started");
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     println!("job finished");
     Ok(())
 }
@@ -44,27 +66,18 @@ async fn main() -> Result<()> {
     // Before the first job starts. `ctrl_c()` would install its handler only when polled.
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let (stop, is_stopping) = watch::channel(false);
+    let stop = CancellationToken::new();
+    let on_signal = stop.clone();
     tokio::spawn(async move {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
         println!("stopping");
-        stop.send_replace(true);
+        on_signal.cancel();
     });
 
-    let runs = (0..100).map(async |_| {
-        let mut is_stopping = is_stopping.clone();
-        run(
-            client.fair_lock("jobs"),
-            is_stopping.wait_for(|it| *it),
-            job(),
-        )
-        .await
-    });
-    // `try_join_all` would stop waiting for the running job as soon as a queued one fails.
-    let results = join_all(runs).await;
+    let results = run_all(client.fair_lock("jobs"), stop, (0..100).map(|_| job())).await;
     client.close().await; // waits until the backend has acknowledged every release
 
     let is_free = next.lock("jobs").try_lock().await?.is_some();

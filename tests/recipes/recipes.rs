@@ -7,7 +7,10 @@ use lockwright::Client;
 
 mod caches;
 mod effects;
+#[path = "../docs/failures.rs"]
+mod failures;
 mod jobs;
+mod loops;
 mod rate;
 mod services;
 mod slow_fleet;
@@ -43,9 +46,12 @@ fn manual_has_the_same_code() {
     let manual = squeeze(concat!(
         include_str!("../../docs/recipes.md"),
         include_str!("../../docs/fair-queues.md"),
+        include_str!("../../docs/locks.md"),
         include_str!("../../docs/scheduled-jobs.md"),
         include_str!("../../docs/web-services.md"),
         include_str!("../../examples/invoice_runner.rs"),
+        include_str!("../../examples/scheduler.rs"),
+        include_str!("../../examples/shutdown.rs"),
         include_str!("../../src/locks/cache/cached.rs"),
         include_str!("../../src/locks/cache/keyed.rs"),
         include_str!("../../src/locks/fail_fast.rs"),
@@ -54,9 +60,10 @@ fn manual_has_the_same_code() {
     ));
     for (source, count) in [
         (include_str!("caches.rs"), 2),
-        (include_str!("effects/manual.rs"), 12),
-        (include_str!("effects/runner.rs"), 2),
+        (include_str!("effects/manual.rs"), 14),
+        (include_str!("effects/runner.rs"), 3),
         (include_str!("jobs.rs"), 8),
+        (include_str!("loops.rs"), 2),
         (include_str!("rate.rs"), 1),
         (include_str!("services.rs"), 3),
         (include_str!("stopping.rs"), 2),

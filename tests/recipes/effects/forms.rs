@@ -13,7 +13,7 @@ use lockwright::{Client, Lock};
 use tokio_util::task::TaskTracker;
 
 use super::invoices::{BATCH, Invoices};
-use super::manual;
+use super::{SCENARIO_LIMIT, manual};
 use crate::{jobs, rate, services, stopping, triggers};
 
 /// A column of the manual's table.
@@ -71,6 +71,8 @@ pub struct Form {
     pub records_failure: bool,
     /// Whether the request after the work is the release that leaves a receipt on Redis.
     pub leaves_receipt: bool,
+    /// How long the lock is kept after the work. A retry that comes later finds it gone.
+    pub kept_for: Option<Duration>,
     pub run: Rc<dyn Fn(Call) -> LocalBoxFuture<'static, Result<()>>>,
 }
 
@@ -89,6 +91,7 @@ impl Form {
             waits_under_lock: false,
             records_failure: false,
             leaves_receipt: false,
+            kept_for: None,
             run: Rc::new(move |call| run(call).boxed_local()),
         }
     }
@@ -115,6 +118,11 @@ impl Form {
 
     fn leaves_receipt(mut self) -> Self {
         self.leaves_receipt = true;
+        self
+    }
+
+    fn kept_for(mut self, time: Duration) -> Self {
+        self.kept_for = Some(time);
         self
     }
 
@@ -177,9 +185,19 @@ fn writes_in_guides() -> Vec<Form> {
         })
         .takes_lock(),
         Form::new("in order", OneWrite, |call| async move {
-            manual::run(&call.client, 7, call.invoices.job()).await
+            manual::run_in_turn(&call.client, 7, SCENARIO_LIMIT, call.invoices.job()).await
         })
         .waits_for("jobs")
+        .leaves_receipt(),
+        Form::new("fenced job in a pool", OneWrite, |call| async move {
+            manual::run_in_pool(&call.client, 7, SCENARIO_LIMIT, |_| call.invoices.job()).await
+        })
+        .waits_for("parcel:7"),
+        Form::new("write and then read", OneWrite, |call| async move {
+            let load = async { Ok(String::new()) };
+            manual::update_config(&call.client, call.invoices.job(), load).await.map(drop)
+        })
+        .waits_for("config")
         .leaves_receipt(),
         Form::new("skip if running", OneWrite, |call| async move {
             manual::purge_sessions(&call.client, call.invoices.job()).await
@@ -236,7 +254,8 @@ fn writes_in_recipes() -> Vec<Form> {
             rate::send_limited(&call.client, call.invoices.job()).await
         })
         .waits_for("partner-api")
-        .permits(5),
+        .permits(5)
+        .kept_for(Duration::from_secs(1)),
         Form::new("merged triggers", OneWrite, |call| async move {
             triggers::trigger_rebuild(&call.client, call.invoices.job()).await?
         })

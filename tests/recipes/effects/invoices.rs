@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+
+use crate::failures::Failure;
 
 /// The number of invoices in a job of many writes.
 pub const BATCH: usize = 40;
@@ -20,6 +22,8 @@ pub const BEFORE_FAULT: usize = 10;
 pub const BAD_INVOICE: usize = 3;
 
 pub const WRITE_TIME: Duration = Duration::from_millis(10);
+/// The limit that the manual asks the reader to put within a write.
+const WRITE_LIMIT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Host {
@@ -55,7 +59,7 @@ enum FirstHost {
     Starting,
     Paused,
     Resumed,
-    Failed,
+    Failed(Failure),
 }
 
 /// What a write does with an invoice that can never be sent.
@@ -109,9 +113,9 @@ impl Ledger {
         self.first_host.send_replace(FirstHost::Resumed);
     }
 
-    /// Ends the paused write with an error, before it has marked its invoice.
-    pub fn fail_paused_write(&self) {
-        self.first_host.send_replace(FirstHost::Failed);
+    /// Ends the paused write with a failure of its own, before it has marked its invoice.
+    pub fn fail_paused_write(&self, failure: Failure) {
+        self.first_host.send_replace(FirstHost::Failed(failure));
     }
 
     /// While the database is down, invoices can be sent, but neither listed nor marked.
@@ -175,7 +179,9 @@ impl Invoices {
         if *state.borrow() == FirstHost::Starting {
             self.ledger.first_host.send_replace(FirstHost::Paused);
             let next = *state.wait_for(|it| *it != FirstHost::Paused).await?;
-            ensure!(next == FirstHost::Resumed, "the connection has broken");
+            if let FirstHost::Failed(failure) = next {
+                timeout(WRITE_LIMIT, failure.strike_work(WRITE_LIMIT)).await??;
+            }
         }
         Ok(())
     }

@@ -10,8 +10,9 @@ fn cell(shape: Shape, fault: Fault) -> &'static str {
         Fault::DroppedCaller => "The caller is dropped",
         Fault::Stop => "the host stops",
         Fault::StopDuringSlowWrite => "has outlasted `close`",
-        Fault::Crash => "The host crashes",
-        Fault::FailedWrite => "A write fails",
+        Fault::Crash | Fault::Kill => "The host crashes",
+        Fault::FailedWrite(_) => "A write fails, panics or reaches its limit",
+        Fault::HungWrite => "A write hangs",
         Fault::Restart => "Redis restarts without data",
         Fault::CutOff => "the host is cut off for a lease",
         Fault::MaxHold => "`max_hold` passes",
@@ -40,7 +41,7 @@ pub fn admitted(form: &Form, fault: Fault) -> Effects {
     };
     let unfinished = cell.strip_suffix(", and stays unfinished");
     let effects = match unfinished.unwrap_or(cell) {
-        "Finishes" => Effects {
+        "Finishes" | "Keeps the lock" => Effects {
             by_first_host: form.size(),
             // Without a slot, the second host has its turn, and finds nothing to do.
             has_second_run: !form.is_scheduled && fault != Fault::Outage,

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use http::StatusCode;
 use lockwright::{Client, Held, Lock, RwLock};
+use tokio::time::timeout;
 
 use super::invoices::Invoices;
 use crate::Job;
@@ -18,7 +19,8 @@ where
         Err(error) if error.is_retryable() => return StatusCode::SERVICE_UNAVAILABLE,
         Err(error) => return log_failure(error.into()),
     };
-    let logged = async move |held| Ok(work(held).await.unwrap_or_else(log_failure));
+    let limited = async move |held| timeout(WRITE_LIMIT, work(held)).await?;
+    let logged = async move |held| Ok(limited(held).await.unwrap_or_else(log_failure));
     guard.call_to_completion(logged).await.unwrap_or_else(log_failure)
 }
 
@@ -27,14 +29,47 @@ fn log_failure(error: anyhow::Error) -> StatusCode {
     StatusCode::INTERNAL_SERVER_ERROR
 }
 
-pub async fn run(client: &Client, id: u64, job: impl Job) -> Result<()> {
+pub async fn run_in_turn(client: &Client, id: u64, limit: Duration, job: impl Job) -> Result<()> {
     client
         .fair_lock("jobs")
-        .label(format!("job {id}")) // shown by `lockwright ls` and the dashboard
-        .on_wait(|ahead| println!("{ahead} waiting jobs ahead"))
-        .timeout(Duration::from_secs(60))
-        .call_to_completion(|_| job)
+        .label(format!("job {id}"))
+        .call_to_completion(async move |_held| timeout(limit, job).await?)
         .await
+}
+
+pub async fn run_in_pool<F>(
+    client: &Client,
+    id: u64,
+    limit: Duration,
+    job: impl FnOnce(Held) -> F + Send + 'static,
+) -> Result<()>
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    let parcel = client.lock(format!("parcel:{id}"));
+    let workers = client.semaphore("workers", 4).fair();
+    let limited = async move |held| timeout(limit, job(held)).await?;
+
+    // Lock the parcel first, so that a second job for it waits without occupying a worker.
+    let guard = parcel.lock().await?;
+    guard
+        .call(async |_| {
+            // Then wait for a worker.
+            let worker = workers.lock().await?;
+            // Re-enter the parcel's lock, so that the job receives its name and token.
+            worker.call(|_| parcel.call_to_completion(limited)).await
+        })
+        .await
+}
+
+pub async fn update_config(
+    client: &Client,
+    save: impl Job,
+    load: impl Future<Output = Result<String>>,
+) -> Result<String> {
+    let config = client.rw_lock("config");
+    config.write().call_to_completion(|_| save).await?;
+    config.read().call(|_| load).await
 }
 
 pub async fn purge_sessions(client: &Client, job: impl Job) -> Result<()> {
@@ -97,6 +132,9 @@ pub async fn count_down(latch: &RwLock, decrement: impl Job) -> Result<()> {
 }
 
 // End of the copies.
+
+/// Replaces the guide's limit, so that a write can outlast a lease.
+const WRITE_LIMIT: Duration = super::SCENARIO_LIMIT;
 
 /// Replaces the library's function, so that a test may run across the full hour.
 fn current_slot(_period: Duration) -> Result<SystemTime> {

@@ -10,6 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
+use crate::failures::{Failure, run_each};
 use forms::{Form, Shape};
 use invoices::{BATCH, BEFORE_FAULT, Effects};
 use scenario::Fault;
@@ -35,7 +36,8 @@ async fn measure(form: &Form, fault: Fault) -> Result<Effects> {
 async fn check_taught_forms(fault: Fault) -> Result<()> {
     let mut forms = forms::taught();
     forms.retain(|form| form.takes_lock || fault != Fault::MaxHold);
-    forms.retain(|form| !form.records_failure || fault != Fault::FailedWrite);
+    let is_error = matches!(fault, Fault::FailedWrite(failure) if failure != Failure::WorkPanics);
+    forms.retain(|form| !form.records_failure || !is_error);
     let check = |form: Form| async move {
         let effects = measure(&form, fault).await?;
         assert_eq!(
@@ -69,7 +71,7 @@ async fn reject_whole_job_within_call_once(fault: Fault, repeated: usize) -> Res
 
 #[tokio::test(start_paused = true)]
 async fn dropped_caller() -> Result<()> {
-    check_taught_forms(Fault::DroppedCaller).await
+    check_taught_forms(Failure::CallerHangsUp.into()).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +86,22 @@ async fn stop_during_slow_write() -> Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn failed_write() -> Result<()> {
-    check_taught_forms(Fault::FailedWrite).await
+    check_taught_forms(Failure::WorkFails.into()).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_write() -> Result<()> {
+    check_taught_forms(Failure::WorkPanics.into()).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_write() -> Result<()> {
+    check_taught_forms(Failure::WorkHangs.into()).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_outlasts_its_limit() -> Result<()> {
+    check_taught_forms(Failure::WorkOutlastsLimit.into()).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,14 +122,17 @@ async fn outage() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn restart_of_redis() -> Result<()> {
-    check_taught_forms(Fault::Restart).await?;
+    check_taught_forms(Failure::RedisRestarts.into()).await?;
     reject_whole_job_within_call_once(Fault::Restart, BATCH - BEFORE_FAULT).await
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "needs Redis"]
-async fn crash() -> Result<()> {
-    check_taught_forms(Fault::Crash).await
+fn crash() {
+    let crashes = [Failure::HostIsKilled, Failure::HostGoesSilent];
+    run_each(&crashes, async |failure| {
+        check_taught_forms(failure.into()).await
+    });
 }
 
 #[tokio::test]

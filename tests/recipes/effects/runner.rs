@@ -2,16 +2,20 @@
 //!
 //! Slots follow the wall clock, so `tests/examples` checks the timer and the signals.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
+use futures_util::FutureExt;
 use lockwright::{Client, Lock, current_slot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{pause, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::SCENARIO_LIMIT;
 use super::invoices::{BATCH, Effects, Host, Invoices, Ledger};
 use super::scenario::{LEASE, until};
+use crate::failures::{Failure, run_each};
 use crate::hosts;
 
 const PERIOD: Duration = Duration::from_secs(60);
@@ -23,7 +27,8 @@ const STEP_LIMIT: Duration = Duration::from_secs(8);
 async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
     loop {
         let slot = current_slot(PERIOD)?;
-        while let Err(error) = lock.call_once(slot, |_| send_unsent(lock, invoices)).await {
+        let job = |_| catch_panic(send_unsent(lock, invoices));
+        while let Err(error) = lock.call_once(slot, job).await {
             eprintln!("the job has failed, and will be retried: {error:#}");
             sleep(RETRY_DELAY).await;
         }
@@ -32,6 +37,13 @@ async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
         let until_next = (slot + PERIOD).duration_since(SystemTime::now());
         sleep(until_next.unwrap_or_default()).await;
     }
+}
+
+/// Otherwise one invoice that panics would end the runner on every host. Unlike a spawned task,
+/// the job still stops when its caller is dropped.
+async fn catch_panic(job: impl Future<Output = Result<()>>) -> Result<()> {
+    let outcome = AssertUnwindSafe(job).catch_unwind().await;
+    outcome.unwrap_or_else(|_| bail!("the job has panicked"))
 }
 
 /// Ends at the first error, so that an outage neither repeats many invoices nor completes the slot.
@@ -46,13 +58,16 @@ async fn send_unsent(lock: &Lock, invoices: &Invoices) -> Result<()> {
 // End of the copies.
 
 /// Calls `fault` within a write of the first host, and returns once every invoice is marked.
+/// `stop_first` drops the loop of that host.
 async fn run_through(
+    stop_first: &CancellationToken,
     fault: impl AsyncFnOnce(&Arc<Ledger>, &[Client]) -> Result<()>,
 ) -> Result<Effects> {
     let (hosts, ledger) = (hosts().await?, Ledger::new(BATCH));
     let run = async |client: &Client, host| {
         run_every_slot(&client.lock("invoices"), &ledger.open(host)).await
     };
+    let first = stop_first.run_until_cancelled(run(&hosts[0], Host::First));
     let second = async {
         until(|| ledger.is_paused()).await;
         run(&hosts[1], Host::Second).await
@@ -65,7 +80,7 @@ async fn run_through(
         Ok(ledger.effects())
     };
     tokio::select! {
-        result = run(&hosts[0], Host::First) => bail!("the first runner has ended: {result:?}"),
+        Some(result) = first => bail!("the first runner has ended: {result:?}"),
         result = second => bail!("the second runner has ended: {result:?}"),
         effects = timeout(SCENARIO_LIMIT, test) => effects?,
     }
@@ -80,15 +95,47 @@ async fn database_outage_repeats_one_invoice() -> Result<()> {
         ledger.set_down(false);
         Ok(())
     };
-    assert_eq!(run_through(outage).await?.repeated, 1);
+    assert_eq!(
+        run_through(&CancellationToken::new(), outage).await?.repeated,
+        1
+    );
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn silent_database_repeats_one_invoice() -> Result<()> {
-    let never_resume = async |_: &Arc<Ledger>, _: &[Client]| Ok(());
-    assert_eq!(run_through(never_resume).await?.repeated, 1);
-    Ok(())
+#[test]
+fn each_failure_repeats_at_most_one_invoice() {
+    run_each(&Failure::ALL, async |failure| {
+        pause();
+        let stop_first = CancellationToken::new();
+        let inject = async |ledger: &Arc<Ledger>, hosts: &[Client]| {
+            match failure {
+                Failure::WorkFails | Failure::WorkPanics => ledger.fail_paused_write(failure),
+                Failure::DatabaseRefuses => ledger.fail_paused_write(Failure::WorkFails),
+                Failure::WorkHangs => {} // the write stays paused
+                Failure::WorkOutlastsLimit => {
+                    sleep(STEP_LIMIT).await;
+                    ledger.resume();
+                }
+                Failure::CallerHangsUp => {
+                    stop_first.cancel();
+                    sleep(STEP_LIMIT / 2).await;
+                    ledger.resume();
+                }
+                Failure::HostIsKilled | Failure::HostGoesSilent => {
+                    hosts[0].faults()?.start_outage()
+                }
+                Failure::RedisRestarts => assert!(hosts[0].faults()?.lose_lock("invoices")),
+            }
+            Ok(())
+        };
+        let effects = run_through(&stop_first, inject).await?;
+        assert_eq!(
+            effects.repeated,
+            usize::from(failure != Failure::CallerHangsUp)
+        );
+        assert!(effects.has_second_run);
+        Ok(())
+    });
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,6 +149,9 @@ async fn backend_outage_repeats_nothing() -> Result<()> {
         links.iter().for_each(|link| link.end_outage());
         Ok(())
     };
-    assert_eq!(run_through(outage).await?.repeated, 0);
+    assert_eq!(
+        run_through(&CancellationToken::new(), outage).await?.repeated,
+        0
+    );
     Ok(())
 }

@@ -1,18 +1,20 @@
 //! Two hosts run one form. The first meets a fault within a write, while the second waits.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, RemoteHandle};
 use lockwright::{Client, Guard, LockError};
 use tokio::task::spawn_local;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use super::forms::{Call, Form};
 use super::invoices::{BATCH, Effects, Host, Ledger};
+use crate::failures::Failure;
 use crate::support::proxy::{self, Proxy};
 use crate::support::server::Server;
 use crate::support::slow_link::SlowLink;
@@ -39,9 +41,14 @@ pub enum Fault {
     Stop,
     /// The same, but the write outlasts `close` or the grace period, and the host exits.
     StopDuringSlowWrite,
+    /// The host goes silent, and its connection stays open.
     Crash,
-    /// The database fails the first host's write, after the invoice was sent.
-    FailedWrite,
+    /// The host dies, and its connection closes.
+    Kill,
+    /// The first host's write fails in this way, after the invoice was sent.
+    FailedWrite(Failure),
+    /// That write has no limit, and continues only after two leases.
+    HungWrite,
     Restart,
     CutOff,
     MaxHold,
@@ -49,11 +56,28 @@ pub enum Fault {
     Outage,
 }
 
+impl From<Failure> for Fault {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::WorkFails | Failure::WorkPanics | Failure::WorkOutlastsLimit => {
+                Self::FailedWrite(failure)
+            }
+            // No form has a transaction of its own, so it sees only the work's error.
+            Failure::DatabaseRefuses => Self::FailedWrite(Failure::WorkFails),
+            Failure::WorkHangs => Self::HungWrite,
+            Failure::CallerHangsUp => Self::DroppedCaller,
+            Failure::HostIsKilled => Self::Kill,
+            Failure::HostGoesSilent => Self::Crash,
+            Failure::RedisRestarts => Self::Restart,
+        }
+    }
+}
+
 struct Redis {
     server: Server,
     /// The first host's way to the server, if it is slow or crashes.
     link: SlowLink,
-    /// The same, if a request or a reply is lost.
+    /// The same, if it is killed, or a request or a reply is lost.
     proxy: Proxy,
 }
 
@@ -72,6 +96,8 @@ struct Scenario<'a> {
 type Caller = RemoteHandle<Result<()>>;
 
 fn spawn(call: LocalBoxFuture<'static, Result<()>>) -> Caller {
+    let call = AssertUnwindSafe(call).catch_unwind();
+    let call = call.map(|outcome| outcome.unwrap_or_else(|_| bail!("the call has panicked")));
     let (task, caller) = call.remote_handle();
     spawn_local(task);
     caller
@@ -113,11 +139,11 @@ pub async fn run(form: &Form, fault: Fault) -> Result<Effects> {
 
 impl<'a> Scenario<'a> {
     async fn new(form: &'a Form, fault: Fault) -> Result<Self> {
-        use Fault::{Crash, LostReply, LostRequest, Restart};
+        use Fault::{Crash, Kill, LostReply, LostRequest, Restart};
 
         let needs_redis = matches!(
             fault,
-            Fault::SlowLink | LostRequest | LostReply | Crash | Restart
+            Fault::SlowLink | LostRequest | LostReply | Crash | Kill | Restart
         );
         let redis = needs_redis.then(|| {
             let server = Server::start();
@@ -135,6 +161,7 @@ impl<'a> Scenario<'a> {
         };
         let first = match (&redis, fault) {
             (Some(redis), Crash) => Client::connect(redis.link.url()).lease(LEASE_BEFORE_CRASH),
+            (Some(redis), Kill) => Client::connect(redis.proxy.url()).lease(LEASE_BEFORE_CRASH),
             (Some(redis), Fault::SlowLink) => {
                 redis.link.set_round_trip(Duration::from_millis(200));
                 Client::connect(redis.link.url())
@@ -229,7 +256,7 @@ impl<'a> Scenario<'a> {
                     "`close` did not wait"
                 );
             }
-            // In these two, the first host's write never resumes, and the server hears no more.
+            // In these three, the first host's write never resumes, and the server hears no more.
             Fault::StopDuringSlowWrite => {
                 drop(first);
                 let faults = self.first.faults()?;
@@ -246,8 +273,17 @@ impl<'a> Scenario<'a> {
                 self.redis()?.link.set_round_trip(Duration::from_secs(3600));
                 return second.await;
             }
-            Fault::FailedWrite => {
-                self.ledger.fail_paused_write();
+            Fault::Kill => {
+                self.redis()?.proxy.refuse(true);
+                self.redis()?.proxy.disconnect();
+                return second.await;
+            }
+            Fault::HungWrite => {
+                self.resume_after(2 * LEASE).await;
+                tokio::try_join!(first, second)?;
+            }
+            Fault::FailedWrite(failure) => {
+                self.ledger.fail_paused_write(failure);
                 ensure!(first.await.is_err(), "the failure was not reported");
                 second.await?;
             }
@@ -312,8 +348,17 @@ impl<'a> Scenario<'a> {
             "EVALSHA"
         };
         self.redis()?.proxy.inject(pattern, fault, 1);
+        let resumed_at = Instant::now();
         self.ledger.resume();
-        tokio::try_join!(first, second)?;
+        if let Err(error) = first.await {
+            let is_loss = matches!(error.downcast_ref(), Some(LockError::Interrupted { .. }));
+            let has_expired = self.form.kept_for.is_some_and(|time| resumed_at.elapsed() >= time);
+            ensure!(
+                is_loss && has_expired && self.fault == Fault::LostReply,
+                error
+            );
+        }
+        second.await?;
         ensure!(
             self.redis()?.proxy.clear_faults() == 0,
             "no such request was sent"
