@@ -49,6 +49,8 @@ struct State {
     server: AtomicU16,
     stopped: AtomicBool,
     refusing: AtomicBool,
+    /// Whether one end of a connection stays open after the other has closed.
+    hides_closes: AtomicBool,
     fakes_uptime: AtomicBool,
     accepted: AtomicUsize,
     delay_micros: AtomicU64,
@@ -87,6 +89,7 @@ impl Proxy {
             server: AtomicU16::new(port),
             stopped: AtomicBool::new(false),
             refusing: AtomicBool::new(false),
+            hides_closes: AtomicBool::new(false),
             fakes_uptime: AtomicBool::new(false),
             accepted: AtomicUsize::new(0),
             delay_micros: AtomicU64::new(0),
@@ -159,6 +162,14 @@ impl Proxy {
         self.drop_traffic(direction);
     }
 
+    /// Like [`black_hole`](Self::black_hole) in both directions, but neither end learns that the
+    /// other has closed its connection.
+    pub fn go_silent(&self) {
+        self.state.hides_closes.store(true, Ordering::SeqCst);
+        self.black_hole(Direction::ToServer);
+        self.black_hole(Direction::ToClient);
+    }
+
     /// Stops dropping traffic on new connections. Existing connections stay broken.
     pub fn heal_new_connections(&self) {
         self.state
@@ -170,6 +181,7 @@ impl Proxy {
     /// Restores normal forwarding and closes the connections that were dropping traffic.
     pub fn heal(&self) {
         self.heal_new_connections();
+        self.state.hides_closes.store(false, Ordering::SeqCst);
         self.refuse(false);
         self.delay_between(Duration::ZERO, Duration::ZERO);
         self.for_each_link(|link| {
@@ -296,7 +308,9 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
             let (link, state) = (link.clone(), state.clone());
             thread::spawn(move || {
                 pump(&link, direction, &state);
-                link.disconnect();
+                if !state.hides_closes.load(Ordering::SeqCst) {
+                    link.disconnect();
+                }
             });
         }
     }
