@@ -1,15 +1,14 @@
 //! The PostgreSQL database in which the guides' code keeps its data.
+#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls};
 
+use crate::support::service::Service;
 use crate::support::time::with_timeout;
-use crate::writing::Pool;
 
 pub async fn connect(url: &str) -> Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
@@ -17,8 +16,12 @@ pub async fn connect(url: &str) -> Result<Client> {
     Ok(client)
 }
 
-pub async fn pool(url: &str) -> Result<Pool> {
-    Ok(Arc::new(Mutex::new(connect(url).await?)))
+/// Creates an empty database and returns its URL, so that concurrent cases can share a server.
+pub async fn create_database(postgres: &Service) -> Result<String> {
+    let (url, name) = (postgres.url(), format!("case_{}", fastrand::u64(..)));
+    connect(&url).await?.batch_execute(&format!("CREATE DATABASE {name}")).await?;
+    let (server, _) = url.rsplit_once('/').context("no database")?;
+    Ok(format!("{server}/{name}"))
 }
 
 /// Runs the SQL block of each of these pages in `docs`.
@@ -42,7 +45,8 @@ pub async fn until(what: &str, condition: impl AsyncFn() -> Result<bool>) -> Res
 }
 
 pub async fn until_blocked(database: &Client, transactions: usize) -> Result<()> {
-    let waiting = "SELECT FROM pg_locks WHERE NOT granted";
+    let waiting = "SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
+        WHERE NOT granted AND datname = current_database()";
     let are_blocked = async || Ok(database.query(waiting, &[]).await?.len() == transactions);
     until("transactions to wait", are_blocked).await
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Ok, Result};
+use futures_util::future::BoxFuture;
 use lockwright::{Client, LockError, TupleKey};
 use tokio::time::{sleep, timeout};
 
@@ -16,16 +17,24 @@ const SHOP: &str = "shop";
 type Key = TupleKey<(String, u64)>;
 
 #[derive(Clone, Default)]
-pub struct Database(Arc<Mutex<HashMap<Key, i64>>>);
+pub struct Database {
+    rows: Arc<Mutex<HashMap<Key, i64>>>,
+    /// Runs at the start of the next update.
+    fault: Arc<Mutex<Option<BoxFuture<'static, Result<()>>>>>,
+}
 
 impl Database {
     pub async fn select(&self, shop: &str, item: u64) -> Result<i64> {
-        Ok(*self.0.lock().unwrap().entry(key(shop, item)).or_default())
+        Ok(*self.rows.lock().unwrap().entry(key(shop, item)).or_default())
     }
 
     /// Commits after a second, even if its caller has left.
     pub async fn add(&self, shop: &str, item: u64, amount: i64) -> Result<()> {
-        let (rows, key) = (self.0.clone(), key(shop, item));
+        let fault = self.fault.lock().unwrap().take();
+        if let Some(fault) = fault {
+            fault.await?;
+        }
+        let (rows, key) = (self.rows.clone(), key(shop, item));
         let commit = tokio::spawn(async move {
             sleep(SECOND).await;
             *rows.lock().unwrap().entry(key).or_default() += amount;
@@ -76,6 +85,48 @@ async fn concurrent_and_dropped_writes_reach_the_other_host() -> Result<()> {
     assert!(timeout(SECOND / 2, one.add()).await.is_err());
     assert_eq!(other.count().await?, 3);
     Ok(())
+}
+
+#[cfg(all(feature = "cli", feature = "postgres"))] // as for `failures`
+#[test]
+fn other_host_reads_and_writes_after_every_failure() {
+    use crate::failures::{Failure, run_each};
+
+    run_each(&Failure::ALL, async |failure| {
+        tokio::time::pause();
+        let [one, other] = Host::pair().await?;
+        let faults = one.client.faults()?;
+        let fault = async move {
+            match failure {
+                Failure::HostIsKilled | Failure::HostGoesSilent => {
+                    faults.start_outage();
+                    std::future::pending().await
+                }
+                Failure::RedisRestarts => assert!(faults.lose_lock("stock:shop:1")),
+                Failure::DatabaseRefuses => anyhow::bail!("the update was refused"),
+                Failure::CallerHangsUp => {}
+                Failure::WorkFails
+                | Failure::WorkPanics
+                | Failure::WorkHangs
+                | Failure::WorkOutlastsLimit => failure.strike_work(super::QUERY_LIMIT).await?,
+            }
+            Ok(())
+        };
+        *one.stock.database.fault.lock().unwrap() = Some(Box::pin(fault));
+        let stock = one.stock.clone();
+        let caller = tokio::spawn(async move { stock.add(SHOP.into(), 1, 1).await });
+        if failure == Failure::CallerHangsUp {
+            sleep(SECOND / 2).await;
+            caller.abort();
+        }
+        assert!(!timeout(60 * SECOND, caller).await?.is_ok_and(|added| added.is_ok()));
+
+        let commits = matches!(failure, Failure::CallerHangsUp | Failure::RedisRestarts);
+        assert_eq!(other.count().await?, i64::from(commits));
+        timeout(60 * SECOND, other.add()).await??;
+        assert_eq!(other.count().await?, i64::from(commits) + 1);
+        Ok(())
+    });
 }
 
 #[tokio::test(start_paused = true)]

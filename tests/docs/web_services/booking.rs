@@ -1,14 +1,8 @@
 //! The guide's service over HTTP, on Redis and PostgreSQL. Each test stops a booking in its `COMMIT`.
 
-use std::sync::Arc;
-
-use tokio::sync::Mutex;
-
 use super::deployment::{Deployment, Handlers, answer, hang_up, send, status};
 use super::*;
-use crate::database::connect;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::time::{with_timeout, with_timeout_after};
+use crate::support::time::with_timeout;
 
 /// Declares the tests `<check>::owning` and `<check>::borrowing` for an `async fn(Handlers)`.
 macro_rules! with_both_forms {
@@ -99,31 +93,5 @@ async fn fence_rejects_an_earlier_holder() -> Result<()> {
         );
         transaction.commit().await?;
     }
-    Ok(())
-}
-
-with_both_forms!(write_ends_if_the_database_goes_silent);
-async fn write_ends_if_the_database_goes_silent(handlers: Handlers) -> Result<()> {
-    let deployment = Deployment::start().await?;
-    let link = Proxy::to(deployment.postgres.port());
-    let connection = connect(&deployment.postgres.url_at(link.port())).await?;
-    connection.batch_execute("SET statement_timeout = '5s'").await?;
-    let pool = Arc::new(Mutex::new(connection));
-    link.black_hole(Direction::ToClient);
-
-    tokio::time::pause();
-    let client = Client::connect("memory://").await?;
-    let seat = client.lock("seat:7");
-    let request = async {
-        match handlers {
-            Handlers::Owning => book(State((client, pool)), Path((7, 1))).await,
-            Handlers::Borrowing => {
-                Seats { client, pool }.book(7, 1).await.unwrap_or_else(log_failure)
-            }
-        }
-    };
-    let status = with_timeout_after("the write", WRITE_LIMIT, request).await;
-    assert_eq!(status, 500);
-    assert!(seat.try_lock().await?.is_some());
     Ok(())
 }

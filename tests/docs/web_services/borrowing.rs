@@ -19,7 +19,7 @@ async fn book_unfenced(
 ) -> StatusCode {
     let booking = async {
         let guard = client.lock(format!("seat:{seat}")).await?;
-        let mut connection = pool.lock().await;
+        let mut connection = pool.get().await?;
         let transaction = connection.transaction().await?;
         if transaction.query("SELECT FROM booking", &[]).await?.is_empty() {
             let insert = "INSERT INTO booking VALUES ($1, $2)";
@@ -41,7 +41,7 @@ struct App {
 impl App {
     async fn new(deployment: &Deployment) -> Result<Self> {
         let client = Client::connect(deployment.redis_url()).await?;
-        let state = (client.clone(), deployment.pool().await?);
+        let state = (client.clone(), deployment.pool()?);
         let routes = Router::new().route(ROUTE, put(book_unfenced)).with_state(state);
         Ok(Self { routes, client })
     }
@@ -201,7 +201,7 @@ async fn lock_timeout_ends_an_abandoned_request() -> Result<()> {
     let client = Client::connect(deployment.redis_url()).await?;
     let seats = Seats {
         client: client.clone(),
-        pool: deployment.pool().await?,
+        pool: deployment.pool()?,
     };
     let started = Arc::new(Notify::new());
     let report = async |State(started): State<Arc<Notify>>, request: Request, next: Next| {

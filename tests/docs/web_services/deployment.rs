@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
-use crate::database::{connect, create_tables, pool, until_blocked};
+use crate::database::{connect, create_tables, until_blocked};
 use crate::support::server::Server;
 use crate::support::service::Service;
 use crate::support::time::with_timeout;
@@ -61,6 +61,23 @@ impl Host {
         Ok(Self { port, stop, served })
     }
 
+    pub async fn with(handlers: Handlers, url: String, pool: Pool) -> Result<Self> {
+        match handlers {
+            Handlers::Owning => {
+                Self::start(async move |listener, stop| serve(&url, pool, listener, stop).await)
+                    .await
+            }
+            Handlers::Borrowing => {
+                let client = Client::connect(url).await?;
+                let seats = Seats {
+                    client: client.clone(),
+                    pool,
+                };
+                Self::with_guards(routes(seats), client).await
+            }
+        }
+    }
+
     pub async fn with_guards(routes: Router, client: Client) -> Result<Self> {
         Self::start(|listener, stop| serve_with_guards(routes, client, listener, stop)).await
     }
@@ -87,29 +104,15 @@ impl Deployment {
     }
 
     pub async fn host(&self, handlers: Handlers) -> Result<Host> {
-        let (url, pool) = (self.redis_url(), self.pool().await?);
-        match handlers {
-            Handlers::Owning => {
-                Host::start(async move |listener, stop| serve(&url, pool, listener, stop).await)
-                    .await
-            }
-            Handlers::Borrowing => {
-                let client = Client::connect(url).await?;
-                let seats = Seats {
-                    client: client.clone(),
-                    pool,
-                };
-                Host::with_guards(routes(seats), client).await
-            }
-        }
+        Host::with(handlers, self.redis_url(), self.pool()?).await
     }
 
     pub fn redis_url(&self) -> String {
         format!("{}?unavailable_after=60s", self.redis.url())
     }
 
-    pub async fn pool(&self) -> Result<Pool> {
-        pool(&self.postgres.url()).await
+    pub fn pool(&self) -> Result<Pool> {
+        Pool::new(&self.postgres.url())
     }
 
     pub async fn until_blocked(&self, transactions: usize) -> Result<()> {

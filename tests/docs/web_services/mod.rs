@@ -3,6 +3,8 @@
 mod booking;
 mod borrowing;
 mod deployment;
+mod failing_booking;
+mod forms;
 mod statuses;
 
 // The guide starts here.
@@ -16,7 +18,7 @@ use lockwright::{Client, Held, Lock};
 use std::time::Duration;
 use tokio::{net::TcpListener, time::timeout};
 
-/// Runs work that changes data under `lock`, and returns the response's status.
+/// Runs work that changes data under `lock`, for a limited time, and returns the response's status.
 async fn write<F>(lock: Lock, work: impl FnOnce(Held) -> F + Send + 'static) -> StatusCode
 where
     F: Future<Output = Result<StatusCode>> + Send + 'static,
@@ -26,7 +28,8 @@ where
         Err(error) if error.is_retryable() => return StatusCode::SERVICE_UNAVAILABLE,
         Err(error) => return log_failure(error.into()),
     };
-    let logged = async move |held| Ok(work(held).await.unwrap_or_else(log_failure));
+    let limited = async move |held| timeout(WRITE_LIMIT, work(held)).await?;
+    let logged = async move |held| Ok(limited(held).await.unwrap_or_else(log_failure));
     guard.call_to_completion(logged).await.unwrap_or_else(log_failure)
 }
 
@@ -40,8 +43,7 @@ async fn book(
     Path((seat, customer)): Path<(i64, i64)>,
 ) -> StatusCode {
     let work = async move |held: Held| {
-        let booking = insert_booking(&pool, held.name(), held.token(), seat, customer);
-        timeout(WRITE_LIMIT, booking).await?
+        insert_booking(&pool, held.name(), held.token(), seat, customer).await
     };
     write(client.lock(format!("seat:{seat}")), work).await
 }
@@ -53,7 +55,7 @@ async fn insert_booking(
     seat: i64,
     customer: i64,
 ) -> Result<StatusCode> {
-    let mut connection = pool.lock().await;
+    let mut connection = pool.get().await?;
     let transaction = connection.transaction().await?;
     fence(&transaction, lock_name, token).await?;
 

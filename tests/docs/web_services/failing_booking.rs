@@ -1,0 +1,236 @@
+//! Runs a service that books seats against every failure. `tests/examples` includes this too.
+//!
+//! The handlers have no hooks, so the database and the network cause each failure.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+use crate::database::{connect, create_database, create_tables, until_blocked};
+use crate::failures::{Failure, Network, run_each};
+use crate::support::server::Server;
+use crate::support::service::Service;
+use crate::support::time::with_timeout_after;
+
+/// The database's idle timeout, which is also above the write's limit.
+const LONGEST_LIMIT: Duration = Duration::from_secs(10);
+const RESUME: &str = "SELECT pg_advisory_unlock(1)";
+
+/// One process that serves `PUT /seats/{seat}/{customer}`, and the names of its tables.
+pub trait BookingHost {
+    const BOOKINGS: &str;
+    const FENCES: &str;
+
+    fn port(&self) -> u16;
+}
+
+/// Customer 1's request meets the failure, and customer 2 then asks another host for the same seat.
+///
+/// `start` takes the URLs of Redis and of the database.
+pub fn check_every_failure<H: BookingHost>(
+    status_after_panic: Option<u16>,
+    start: impl AsyncFn(&str, &str) -> Result<H> + Sync,
+) {
+    let postgres = Service::postgres();
+    run_each(&Failure::ALL, async |failure| {
+        let mut case = Case::start(&postgres, failure, &start).await?;
+        match failure {
+            Failure::WorkFails => case.fence_rejects().await,
+            Failure::WorkPanics => case.work_panics(status_after_panic).await,
+            Failure::WorkHangs => case.database_goes_silent().await,
+            Failure::WorkOutlastsLimit => case.commit_is_late().await,
+            Failure::CallerHangsUp => case.caller_hangs_up().await,
+            Failure::HostIsKilled => case.host_dies(Network::kill).await,
+            Failure::HostGoesSilent => case.host_dies(Network::go_silent).await,
+            Failure::RedisRestarts => case.redis_restarts().await,
+            Failure::DatabaseRefuses => case.database_refuses().await,
+        }
+    });
+}
+
+struct Request(BufReader<TcpStream>);
+
+impl Request {
+    async fn send(host: &impl BookingHost, customer: i64) -> Result<Self> {
+        let mut stream = TcpStream::connect(("127.0.0.1", host.port())).await?;
+        let request = format!("PUT /seats/7/{customer} HTTP/1.1\r\nhost: test\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        Ok(Self(BufReader::new(stream)))
+    }
+
+    /// Returns `None` if the server closes the connection instead.
+    async fn status(&mut self) -> Result<Option<u16>> {
+        let mut line = String::new();
+        with_timeout_after("a response", LONGEST_LIMIT, self.0.read_line(&mut line)).await?;
+        Ok(line.split(' ').nth(1).map(str::parse).transpose()?)
+    }
+}
+
+/// Repeats a request for as long as its status is one of `retried`.
+async fn answer(host: &impl BookingHost, customer: i64, retried: &[u16]) -> Result<Option<u16>> {
+    let retry = async {
+        loop {
+            match Request::send(host, customer).await?.status().await? {
+                Some(status) if retried.contains(&status) => sleep(Duration::from_millis(50)).await,
+                status => return Ok(status),
+            }
+        }
+    };
+    with_timeout_after("a final answer", LONGEST_LIMIT, retry).await
+}
+
+enum PauseIn {
+    Insert,
+    Commit,
+}
+
+struct Case<H> {
+    failing: H,
+    other: H,
+    to_redis: Network,
+    to_database: Network,
+    redis: Server,
+    database: tokio_postgres::Client,
+}
+
+impl<H: BookingHost> Case<H> {
+    async fn start(
+        postgres: &Service,
+        failure: Failure,
+        start: &impl AsyncFn(&str, &str) -> Result<H>,
+    ) -> Result<Self> {
+        let (redis, url) = (Server::start(), create_database(postgres).await?);
+        let database = connect(&url).await?;
+        create_tables(&database, &["writing.md", "web-services.md"]).await?;
+        // The long lease keeps an expiry from passing for a release.
+        let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
+        let lease = if host_dies { "?lease=6s" } else { "?lease=5m" };
+        let (mut to_redis, mut to_database) = (Network::default(), Network::default());
+        let redis_url = to_redis.route(&redis.url()) + lease;
+        let case = Self {
+            failing: start(&redis_url, &to_database.route(&url)).await?,
+            other: start(&redis.url(), &url).await?,
+            to_redis,
+            to_database,
+            redis,
+            database,
+        };
+        // Connects the client, and creates the fence's row.
+        assert_eq!(answer(&case.failing, 1, &[500, 503]).await?, Some(200));
+        case.execute("DELETE FROM $bookings").await?;
+        Ok(case)
+    }
+
+    async fn execute(&self, sql: &str) -> Result<()> {
+        let sql = sql.replace("$bookings", H::BOOKINGS).replace("$fences", H::FENCES);
+        Ok(self.database.batch_execute(&sql).await?)
+    }
+
+    /// Returns a request that waits for [`RESUME`].
+    async fn start_booking(&self, pause: PauseIn) -> Result<Request> {
+        let timing = match pause {
+            PauseIn::Insert => "IMMEDIATE",
+            PauseIn::Commit => "DEFERRED",
+        };
+        let trigger = format!(
+            "CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql
+                AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
+            CREATE CONSTRAINT TRIGGER pause AFTER INSERT ON $bookings INITIALLY {timing}
+                FOR EACH ROW EXECUTE FUNCTION pause();
+            SELECT pg_advisory_lock(1)"
+        );
+        self.execute(&trigger).await?;
+        loop {
+            let mut request = Request::send(&self.failing, 1).await?;
+            tokio::select! {
+                blocked = until_blocked(&self.database, 1) => return blocked.map(|()| request),
+                status = request.status() => assert_eq!(status?, Some(503)),
+            }
+        }
+    }
+
+    /// Also asserts that the host which has failed works again.
+    async fn assert_seat_goes_to(&self, winner: i64) -> Result<()> {
+        let expected = |customer| Some(if customer == winner { 200 } else { 409 });
+        assert_eq!(answer(&self.other, 2, &[500, 503]).await?, expected(2));
+        self.to_redis.heal();
+        self.to_database.heal();
+        assert_eq!(answer(&self.failing, 1, &[500, 503]).await?, expected(1));
+        let select = format!("SELECT customer FROM {}", H::BOOKINGS);
+        assert_eq!(
+            self.database.query_one(&select, &[]).await?.get::<_, i64>(0),
+            winner
+        );
+        Ok(())
+    }
+
+    async fn fence_rejects(&self) -> Result<()> {
+        self.execute(&format!("UPDATE $fences SET token = {}", i64::MAX)).await?;
+        assert_eq!(answer(&self.failing, 1, &[503]).await?, Some(500));
+        self.execute("DELETE FROM $fences").await?;
+        self.assert_seat_goes_to(2).await
+    }
+
+    /// `Row::get` panics on an unexpected `NULL`.
+    async fn work_panics(&self, status: Option<u16>) -> Result<()> {
+        self.execute("ALTER TABLE $bookings ALTER customer DROP NOT NULL").await?;
+        self.execute("INSERT INTO $bookings VALUES (7, NULL)").await?;
+        assert_eq!(answer(&self.failing, 1, &[503]).await?, status);
+        self.execute("DELETE FROM $bookings").await?;
+        self.assert_seat_goes_to(2).await
+    }
+
+    async fn database_refuses(&self) -> Result<()> {
+        self.execute("ALTER TABLE $bookings ADD CHECK (customer <> 1)").await?;
+        assert_eq!(answer(&self.failing, 1, &[503]).await?, Some(500));
+        self.assert_seat_goes_to(2).await
+    }
+
+    async fn database_goes_silent(&self) -> Result<()> {
+        self.to_database.go_silent();
+        assert_eq!(answer(&self.failing, 1, &[503]).await?, Some(500));
+        self.assert_seat_goes_to(2).await
+    }
+
+    async fn commit_is_late(&self) -> Result<()> {
+        assert_eq!(
+            self.start_booking(PauseIn::Commit).await?.status().await?,
+            Some(500)
+        );
+        self.assert_next_holder_waits_for_the_commit().await
+    }
+
+    async fn redis_restarts(&mut self) -> Result<()> {
+        let _request = self.start_booking(PauseIn::Commit).await?;
+        self.redis.restart();
+        self.assert_next_holder_waits_for_the_commit().await
+    }
+
+    async fn assert_next_holder_waits_for_the_commit(&self) -> Result<()> {
+        let overlap = async {
+            until_blocked(&self.database, 2).await?;
+            self.execute(RESUME).await
+        };
+        tokio::try_join!(self.assert_seat_goes_to(1), overlap)?;
+        Ok(())
+    }
+
+    async fn caller_hangs_up(&self) -> Result<()> {
+        let mut request = self.start_booking(PauseIn::Insert).await?;
+        request.0.shutdown().await?;
+        assert_eq!(request.status().await?, None);
+        self.execute(RESUME).await?;
+        self.assert_seat_goes_to(1).await
+    }
+
+    async fn host_dies(&self, cut_off: fn(&Network)) -> Result<()> {
+        let _request = self.start_booking(PauseIn::Insert).await?;
+        cut_off(&self.to_redis);
+        cut_off(&self.to_database);
+        self.execute(RESUME).await?;
+        self.assert_seat_goes_to(2).await
+    }
+}

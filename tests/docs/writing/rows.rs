@@ -1,0 +1,218 @@
+//! The guide's table of failures, with its write on Redis and PostgreSQL.
+
+use lockwright::LockError;
+use tokio::task::JoinError;
+use tokio::time::Instant;
+use tokio::time::error::Elapsed;
+use tokio_postgres::error::SqlState;
+
+use super::parcel::{Parcel, Shipping};
+use super::*;
+use crate::database::{until, until_blocked};
+use crate::failures::{Failure, Network, run_each};
+use crate::support::server::Server;
+use crate::support::service::Service;
+use crate::support::time::{with_timeout, with_timeout_after};
+
+/// Outlasts every wait of a test, so that an expiry cannot pass for a release.
+const LONG_LEASE: Duration = Duration::from_secs(300);
+const SHORT_LEASE: Duration = Duration::from_secs(6);
+
+/// Row of writing.md: Redis loses the lock in a restart or failover
+/// Row of writing.md: The host goes silent
+/// Row of writing.md: The process is killed
+/// Row of writing.md: The work hangs or outlasts its limit
+/// Row of writing.md: The work panics
+/// Row of writing.md: The work or a statement fails
+/// Row of writing.md: The caller hangs up
+#[test]
+#[ignore = "needs Redis and PostgreSQL"]
+fn parcel_is_shipped_after_every_failure() {
+    let postgres = Service::postgres();
+    run_each(&Failure::ALL, async |failure| {
+        let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
+        let lease = if host_dies { SHORT_LEASE } else { LONG_LEASE };
+        let mut case = Case::start(&postgres, lease).await?;
+        match failure {
+            Failure::WorkFails => {
+                let error = case.work_ends_with(failure).await??.unwrap_err();
+                assert_eq!(error.to_string(), "the work has failed");
+            }
+            Failure::WorkPanics => {
+                assert!(case.work_ends_with(failure).await?.unwrap_err().is_panic());
+            }
+            Failure::WorkHangs | Failure::WorkOutlastsLimit => {
+                assert!(case.work_ends_with(failure).await??.unwrap_err().is::<Elapsed>());
+            }
+            Failure::CallerHangsUp => case.caller_hangs_up().await?,
+            Failure::HostIsKilled => {
+                // Only the end of the connection can then cause the rollback.
+                case.pool.0.options("-c idle_in_transaction_session_timeout=0");
+                case.host_dies(Network::kill).await?;
+            }
+            Failure::HostGoesSilent => case.host_dies(Network::go_silent).await?,
+            Failure::RedisRestarts => case.redis_restarts().await?,
+            Failure::DatabaseRefuses => case.database_refuses().await?,
+        }
+        assert!(case.parcel.is_shipped().await?);
+
+        // The first host works again with the same pool, and a repeated write is harmless.
+        let calls = case.parcel.courier_calls();
+        case.network.heal();
+        until("the first host to write", async || {
+            Ok(case.ship().await.is_ok())
+        })
+        .await?;
+        assert_eq!(case.parcel.courier_calls(), calls);
+        Ok(())
+    });
+}
+
+/// Row of writing.md: Redis is unreachable
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn outage_fails_a_new_write_and_delays_the_result_of_a_running_one() -> Result<()> {
+    let postgres = Service::postgres();
+    let mut case = Case::start(&postgres, LONG_LEASE).await?;
+    let next = Parcel::create(&postgres).await?;
+    let Shipping { caller, reply } = case.start_shipping().await;
+    case.redis.kill();
+    drop(reply);
+    until("the commit", async || case.parcel.is_shipped().await).await?;
+
+    let (write, unavailable_after) = (next.ship(&case.other), Duration::from_secs(10));
+    let error = with_timeout_after("the new write", unavailable_after, write).await.unwrap_err();
+    assert!(matches!(error.downcast()?, LockError::Unavailable(_)));
+    assert_eq!(next.courier_calls(), 0);
+    assert!(!caller.is_finished());
+    case.redis.restart();
+    assert_interrupted(with_timeout("the running write", caller).await?)
+}
+
+fn assert_interrupted(result: Result<()>) -> Result<()> {
+    let error = result.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::Interrupted { .. }), "{error}");
+    Ok(())
+}
+
+/// The host that fails has `network`, `client` and `pool`.
+struct Case {
+    redis: Server,
+    parcel: Parcel,
+    network: Network,
+    client: Client,
+    pool: Pool,
+    other: Client,
+}
+
+impl Case {
+    async fn start(postgres: &Service, lease: Duration) -> Result<Self> {
+        let (redis, parcel) = (Server::start(), Parcel::create(postgres).await?);
+        let mut network = Network::default();
+        Ok(Self {
+            client: Client::connect(network.route(&redis.url())).lease(lease).await?,
+            pool: Pool::new(&network.route(&parcel.url))?,
+            other: Client::connect(redis.url()).await?,
+            redis,
+            parcel,
+            network,
+        })
+    }
+
+    async fn ship(&self) -> Result<()> {
+        ship(&self.client, self.pool.clone(), self.parcel.id).await
+    }
+
+    async fn start_shipping(&self) -> Shipping {
+        self.parcel.start_shipping(&self.client, &self.pool).await
+    }
+
+    async fn retry_elsewhere(&self) -> Result<()> {
+        assert!(!self.parcel.is_shipped().await?);
+        with_timeout("the retry", self.parcel.ship(&self.other)).await
+    }
+
+    /// Returns how the caller's task has ended.
+    async fn work_ends_with(&self, failure: Failure) -> Result<Result<Result<()>, JoinError>> {
+        let Shipping { caller, reply } = self.start_shipping().await;
+        reply.send(failure).expect("the write is waiting");
+        let result = with_timeout_after("the write", WRITE_LIMIT, caller).await;
+        self.retry_elsewhere().await?;
+        assert_eq!(self.parcel.courier_calls(), 2);
+        Ok(result)
+    }
+
+    async fn caller_hangs_up(&self) -> Result<()> {
+        let name = self.parcel.lock_name();
+        let holder = self.other.lock(&name).await?;
+        let is_queued = async || Ok(!self.other.inspect(&name).await?[0].waiters.is_empty());
+        tokio::select! {
+            result = self.ship() => panic!("{result:?}"),
+            queued = until("the write to queue", is_queued) => queued?,
+        }
+        until("the waiter to leave", async || Ok(!is_queued().await?)).await?;
+        holder.unlock().await?;
+        assert_eq!(self.parcel.courier_calls(), 0);
+
+        let Shipping { caller, reply } = self.start_shipping().await;
+        caller.abort();
+        assert!(caller.await.unwrap_err().is_cancelled());
+        assert!(self.other.lock(&name).try_lock().await?.is_none());
+        drop(reply);
+        with_timeout("the release", self.other.lock(&name).lock())
+            .await?
+            .unlock()
+            .await?;
+        Ok(())
+    }
+
+    async fn host_dies(&self, cut_off: fn(&Network)) -> Result<()> {
+        let before_grant = Instant::now();
+        let Shipping { caller, reply } = self.start_shipping().await;
+        cut_off(&self.network);
+        drop(reply);
+        let lock = self.other.lock(self.parcel.lock_name());
+        let guard = with_timeout_after("the expiry", SHORT_LEASE, lock.lock()).await?;
+        assert!(before_grant.elapsed() >= SHORT_LEASE.mul_f64(0.99)); // allows for drift
+        guard.unlock().await?;
+
+        // Unlike the default lease, this one ends before the idle timeout.
+        let open = "SELECT FROM pg_stat_activity
+            WHERE datname = current_database() AND state = 'idle in transaction'";
+        let has_ended = async || Ok(self.parcel.database.query(open, &[]).await?.is_empty());
+        assert!(with_timeout_after("the write", WRITE_LIMIT, caller).await?.is_err());
+        until("the rollback", has_ended).await?;
+        self.retry_elsewhere().await?;
+        assert_eq!(self.parcel.courier_calls(), 2);
+        Ok(())
+    }
+
+    async fn redis_restarts(&mut self) -> Result<()> {
+        let Shipping { caller, reply } = self.start_shipping().await;
+        self.redis.restart();
+        self.other = Client::connect(self.redis.url()).await?; // has no backoff to wait for
+        let overlap = async {
+            until_blocked(&self.parcel.database, 1).await?;
+            let at_fence = "SELECT FROM pg_stat_activity WHERE datname = current_database()
+                AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO fence%'";
+            self.parcel.database.query_one(at_fence, &[]).await?;
+            drop(reply);
+            Ok(())
+        };
+        tokio::try_join!(self.retry_elsewhere(), overlap)?;
+        assert_eq!(self.parcel.courier_calls(), 1);
+        assert_interrupted(with_timeout("the first write", caller).await?)
+    }
+
+    async fn database_refuses(&self) -> Result<()> {
+        let database = &self.parcel.database;
+        database
+            .batch_execute("ALTER TABLE parcel ADD CONSTRAINT stay CHECK (NOT shipped)")
+            .await?;
+        let error: tokio_postgres::Error = self.ship().await.unwrap_err().downcast()?;
+        assert_eq!(error.code(), Some(&SqlState::CHECK_VIOLATION));
+        assert!(database.query("SELECT FROM fence", &[]).await?.is_empty());
+        database.batch_execute("ALTER TABLE parcel DROP CONSTRAINT stay").await?;
+        self.retry_elsewhere().await
+    }
+}
