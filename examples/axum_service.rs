@@ -28,12 +28,16 @@ use axum::{Json, Router};
 use lockwright::{Cache, Client, Held, LoadError, Lock, LockError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 
 mod support;
 
 /// Bounds the wait for a contended lock, so that requests cannot pile up. `fail_fast` does the same
 /// for an outage.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Ends a write that hangs, which would otherwise keep its lock. It may still be applied.
+const WRITE_LIMIT: Duration = Duration::from_secs(8);
 
 /// If an instance dies during a write, nobody can read that price until this lease ends.
 /// Redlock, etcd and ZooKeeper have no lease per lock, so there, shorten the client's instead.
@@ -92,7 +96,10 @@ where
     F: Future<Output = ApiResult<Json<u64>>> + Send + 'static,
 {
     let guard = lock.await?; // after an error here, the write has not started
-    let logged = async move |held| Ok(work(held).await.map_err(log_failure));
+    let logged = async move |held| {
+        let result = timeout(WRITE_LIMIT, work(held)).await.unwrap_or(Err(ApiError::TooSlow));
+        Ok(result.map_err(log_failure))
+    };
     guard.call_to_completion(logged).await.map_err(log_failure)?
 }
 
@@ -134,9 +141,7 @@ async fn get_price(State(app): State<App>, Path(item): Path<String>) -> ApiResul
         let (app, key) = (app.clone(), format!("prices:{item}"));
         async move { app.load(&key).await }
     });
-    let price = tokio::time::timeout(ACQUIRE_TIMEOUT, lookup)
-        .await
-        .map_err(|_| ApiError::Busy)??;
+    let price = timeout(ACQUIRE_TIMEOUT, lookup).await.map_err(|_| ApiError::Busy)??;
     price.map(Json).ok_or(ApiError::NotFound)
 }
 
@@ -166,6 +171,8 @@ enum ApiError {
     Busy,
     #[error("the stored value is not a number")]
     CorruptValue,
+    #[error("the write has reached its time limit")]
+    TooSlow,
     #[error("the write may have been applied")]
     Write,
     #[error(transparent)]
@@ -189,7 +196,9 @@ impl IntoResponse for ApiError {
             Self::NotFound => StatusCode::NOT_FOUND,
             Self::Busy => StatusCode::SERVICE_UNAVAILABLE,
             Self::Lock(error) if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
-            Self::CorruptValue | Self::Write | Self::Lock(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::CorruptValue | Self::TooSlow | Self::Write | Self::Lock(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         };
         status.into_response()
     }
@@ -320,11 +329,44 @@ mod tests {
         database.start_outage();
         let requests =
             async { tokio::join!(deposit_status(&app), create_invoice(State(app.clone()))) };
-        assert!(tokio::time::timeout(Duration::from_secs(1), requests).await.is_err());
+        assert!(timeout(Duration::from_secs(1), requests).await.is_err());
         database.end_outage();
 
         assert_eq!(app.balance("anna").await?, 50);
         assert_eq!(*create_invoice(State(app)).await?, 2);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_500_and_releases_the_lock_if_a_write_hangs() -> Result<()> {
+        let app = connect("memory://").await?;
+        let hung = write(app.account_lock("anna"), |_| std::future::pending());
+        assert_eq!(
+            timeout(2 * WRITE_LIMIT, hung).await?.into_response().status(),
+            500
+        );
+        assert_eq!(deposit_status(&app).await, 200);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn releases_the_lock_if_a_write_panics() -> Result<()> {
+        let app = connect("memory://").await?;
+        let request = tokio::spawn(write(app.account_lock("anna"), async |_| panic!("a bug")));
+        assert!(request.await.is_err_and(|error| error.is_panic()));
+        assert_eq!(deposit_status(&app).await, 200);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn takes_over_from_a_silent_instance_after_its_lease() -> Result<()> {
+        let app = connect("memory://silent").await?;
+        let silent = connect("memory://silent").await?;
+        let guard = silent.account_lock("anna").await?;
+        silent.client.faults()?.start_outage();
+        assert_eq!(deposit_status(&app).await, 503);
+        guard.lost().await;
+        assert_eq!(deposit_status(&app).await, 200);
         Ok(())
     }
 

@@ -25,9 +25,8 @@ use axum::routing::put;
 use lockwright::{Client, Guard};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Mutex;
 use tokio::time::timeout;
-use tokio_postgres::{Client as Connection, NoTls};
+use tokio_postgres::{Client as Connection, Config, NoTls};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
@@ -85,8 +84,7 @@ impl LockGuard for Guard {
 
 struct Seats {
     locks: Box<dyn Locks>,
-    /// Stands in for a pool.
-    connection: Mutex<Connection>,
+    pool: Pool,
 }
 
 impl Seats {
@@ -101,7 +99,7 @@ impl Seats {
     }
 
     async fn insert(&self, token: i64, seat: i64, customer: i64) -> Result<StatusCode> {
-        let mut connection = self.connection.lock().await;
+        let mut connection = self.pool.get().await?;
         let transaction = connection.transaction().await?;
         let fenced = transaction.execute(FENCE, &[&seat, &token]).await?;
         ensure!(fenced == 1, "a later holder of seat {seat} has written");
@@ -138,12 +136,22 @@ async fn finish_writes(State(tasks): State<TaskTracker>, request: Request, next:
     task.await.unwrap_or_else(|panic| log_failure(panic.into()).into_response())
 }
 
-async fn connect(database_url: &str) -> Result<Connection> {
-    let (connection, driver) = tokio_postgres::connect(database_url, NoTls).await?;
-    tokio::spawn(driver);
-    connection.batch_execute("SET statement_timeout = '5s'").await?;
-    connection.batch_execute(SCHEMA).await?;
-    Ok(connection)
+/// Stands in for a pool, which must replace the connections that the server has closed.
+struct Pool(Config);
+
+impl Pool {
+    fn new(url: &str) -> Result<Self> {
+        let mut config: Config = url.parse()?;
+        // Without the second limit, a host that goes silent keeps its fence's row locked for hours.
+        config.options("-c statement_timeout=5s -c idle_in_transaction_session_timeout=10s");
+        Ok(Self(config))
+    }
+
+    async fn get(&self) -> Result<Connection> {
+        let (connection, driver) = self.0.connect(NoTls).await?;
+        tokio::spawn(driver);
+        Ok(connection)
+    }
 }
 
 /// Installs the signal handlers, and returns a future that completes on SIGINT or SIGTERM.
@@ -162,10 +170,12 @@ fn shutdown_signal() -> Result<impl Future<Output = ()>> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let database_url = std::env::var("DATABASE_URL").context("set DATABASE_URL")?;
+    let pool = Pool::new(&database_url)?;
+    pool.get().await?.batch_execute(SCHEMA).await?;
     let client = Client::connect(support::url()).lazy()?;
     let seats = Seats {
         locks: Box::new(client.clone()),
-        connection: Mutex::new(connect(&database_url).await?),
+        pool,
     };
     let tasks = TaskTracker::new();
     // A timeout layer must wrap this one. Within the task, it would drop the guard.

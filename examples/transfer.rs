@@ -7,8 +7,12 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use tokio::time::{sleep, timeout};
 
 mod support;
+
+/// Ends a write that hangs, which would otherwise keep both locks.
+const WRITE_LIMIT: Duration = Duration::from_secs(8);
 
 /// Stands in for a database without transactions.
 type Accounts = Arc<Mutex<HashMap<&'static str, i64>>>;
@@ -19,15 +23,16 @@ async fn transfer(
     from: &'static str,
     to: &'static str,
 ) -> Result<()> {
-    let work = async move |_| {
+    let work = async move {
         let balance = |account| db.lock().unwrap()[account];
         let (debited, credited) = (balance(from) - 1, balance(to) + 1);
-        tokio::time::sleep(Duration::from_micros(100)).await;
+        sleep(Duration::from_micros(100)).await;
         db.lock().unwrap().extend([(from, debited), (to, credited)]);
         Ok(())
     };
+    let limited = async move |_| timeout(WRITE_LIMIT, work).await?;
     // Takes both locks first, so that the work cannot fail halfway for lack of the second.
-    client.lock_all([from, to]).call_to_completion(work).await
+    client.lock_all([from, to]).call_to_completion(limited).await
 }
 
 #[tokio::main]

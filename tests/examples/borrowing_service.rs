@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio_postgres::NoTls;
 
 use crate::command;
+use crate::failing_booking::{BookingHost, check_every_failure};
 use crate::http::{JSON, request};
 use crate::process::Process;
 use crate::support::server::Server;
@@ -29,10 +30,10 @@ struct Instance {
 }
 
 impl Instance {
-    async fn start(redis: &Server, database: &Service) -> Result<Self> {
-        let mut command = command("borrowing_service", &["--url", &redis.url()]);
+    async fn start(redis_url: &str, database_url: &str) -> Result<Self> {
+        let mut command = command("borrowing_service", &["--url", redis_url]);
         command
-            .env("DATABASE_URL", database.url())
+            .env("DATABASE_URL", database_url)
             .env("PORT", "0")
             .stderr(Stdio::inherit());
         let mut process = Process::spawn(command)?;
@@ -59,12 +60,27 @@ impl Instance {
     }
 }
 
+impl BookingHost for Instance {
+    const BOOKINGS: &str = "example_booking";
+    const FENCES: &str = "example_booking_fence";
+
+    fn port(&self) -> u16 {
+        self.port
+    }
+}
+
+#[test]
+#[ignore = "needs Redis and PostgreSQL"]
+fn books_once_after_every_failure() {
+    check_every_failure(Some(500), Instance::start);
+}
+
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn lock_outlasts_a_hang_up_and_a_sigterm_during_the_commit() -> Result<()> {
     let (redis, database) = (Server::start(), Service::postgres());
-    let mut first = Instance::start(&redis, &database).await?;
-    let second = Instance::start(&redis, &database).await?;
+    let mut first = Instance::start(&redis.url(), &database.url()).await?;
+    let second = Instance::start(&redis.url(), &database.url()).await?;
     for instance in [&first, &second] {
         assert_eq!(instance.answer("/seats/1/1").await?, 200);
     }

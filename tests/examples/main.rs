@@ -19,11 +19,21 @@ mod borrowing_service;
 #[path = "../support/clients.rs"]
 mod clients;
 #[cfg(feature = "postgres")]
+#[path = "../docs/database.rs"]
+mod database;
+#[cfg(all(feature = "cli", feature = "postgres"))]
+#[path = "../docs/web_services/failing_booking.rs"]
+mod failing_booking;
+#[path = "../docs/failures.rs"]
+mod failures;
+#[cfg(feature = "postgres")]
 mod hang_up;
 #[cfg(feature = "cli")]
 #[path = "../cli/harness/http.rs"]
 mod http;
 mod invoice_runner;
+#[cfg(feature = "postgres")]
+mod leader;
 mod locks_first;
 #[cfg(feature = "postgres")]
 mod postgres_cache;
