@@ -1,8 +1,8 @@
 //! A recursion that writes, on sqlx. Renaming a folder rewrites the paths below it in one transaction,
 //! and every process caches those paths.
 //!
-//! With sqlx 0.8.4 to 0.9.0, a cancelled `begin` returns its connection to the pool within a
-//! transaction, and later writes on it can be lost. This example therefore calls `begin` in a task.
+//! With sqlx, a cancelled `begin` can return its connection to the pool within a transaction, and
+//! later writes on it are then lost. Always call `begin` in a task, as this example does.
 //!
 //! It replaces the tables `example_folder` and `example_folder_fence`. The locks are in memory, unless
 //! you add `-- --url redis://127.0.0.1`. Run it in a clone of the repository:
@@ -37,10 +37,8 @@ pub const SCHEMA: &str = "
         (3, 2, 'letters', '/home/drafts/letters'),
         (4, 3, 'bank', '/home/drafts/letters/bank'),
         (5, 2, 'talks', '/home/drafts/talks');
-    CREATE TABLE example_folder_fence (token BIGINT NOT NULL);
-    INSERT INTO example_folder_fence VALUES (0)";
+    CREATE TABLE example_folder_fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL)";
 
-const FENCE: &str = "UPDATE example_folder_fence SET token = $1 WHERE token <= $1";
 pub const PATH: &str = "SELECT path FROM example_folder WHERE id = $1";
 pub const CHILDREN: &str = "SELECT id FROM example_folder WHERE parent = $1";
 const SUBTREE: &str = "
@@ -58,6 +56,8 @@ pub const SET_PATH: &str = "
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Ends a write whose database has gone silent, which `statement_timeout` cannot.
 const WRITE_LIMIT: Duration = Duration::from_secs(8);
+/// Lets `close` wait for a whole rename: its query, its wait for the keys, and its transaction.
+const UNAVAILABLE_AFTER: Duration = Duration::from_secs(30);
 /// Limits how long a path is stale if a connection breaks during a `COMMIT`.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
@@ -73,9 +73,12 @@ pub struct Tree {
 impl Tree {
     /// Creates the pool and the cache, which clones share.
     pub async fn connect(client: &Client, database_url: &str) -> Result<Self> {
-        // A write that is blocked in the database would otherwise keep the tree locked.
-        let options: PgConnectOptions = database_url.parse()?;
-        let options = options.options([("statement_timeout", "5s")]);
+        let options = database_url.parse::<PgConnectOptions>()?.options([
+            // Ends a write that is blocked in the database, which would keep the tree locked.
+            ("statement_timeout", "5s"),
+            // Unlocks the fence's row if this host goes silent.
+            ("idle_in_transaction_session_timeout", "10s"),
+        ]);
         Ok(Self {
             lock: client.lock("example-tree").timeout(TIMEOUT),
             paths: client.cache("example-paths", 10_000).max_age(MAX_AGE).keyed(),
@@ -104,20 +107,24 @@ impl Tree {
             let ids: Vec<i64> = timeout(WRITE_LIMIT, subtree).await??;
             ensure!(!ids.is_empty(), "folder {id} does not exist");
             let keys = tree.paths.write_all(ids).timeout(TIMEOUT);
-            let transaction = async move {
-                // In a task, so that the timeout cannot cancel sqlx's `begin`.
-                let pool = tree.pool.clone();
-                let mut tx = tokio::spawn(async move { pool.begin().await }).await??;
-                let fence = query(FENCE).bind(held.token()).execute(&mut *tx).await?;
-                ensure!(fence.rows_affected() == 1, "a later holder has written");
-                query(SET_NAME).bind(id).bind(name).execute(&mut *tx).await?;
-                tree.update_paths(&mut tx, id).await?;
-                Ok(tx.commit().await?)
-            };
-            let limited = async |_| timeout(WRITE_LIMIT, transaction).await?;
-            keys.call_to_completion(limited).await
+            let write = tree.store_name(held, id, name);
+            keys.call_to_completion(async |_| timeout(WRITE_LIMIT, write).await?).await
         };
         self.lock.call_to_completion(work).await
+    }
+
+    /// Runs the transaction, starting with its fence.
+    async fn store_name(self, held: Held, id: i64, name: String) -> Result<()> {
+        // Always in a task: if a timeout cancels sqlx's `begin`, later writes can be lost.
+        let pool = self.pool.clone();
+        let mut tx = tokio::spawn(async move { pool.begin().await }).await??;
+        let upsert = "INSERT INTO example_folder_fence AS fence (name, token) VALUES ($1, $2)
+            ON CONFLICT (name) DO UPDATE SET token = $2 WHERE fence.token <= $2";
+        let fenced = query(upsert).bind(held.name()).bind(held.token()).execute(&mut *tx).await?;
+        ensure!(fenced.rows_affected() == 1, "a later holder has written");
+        query(SET_NAME).bind(id).bind(name).execute(&mut *tx).await?;
+        self.update_paths(&mut tx, id).await?;
+        Ok(tx.commit().await?)
     }
 
     /// Re-enters the tree's lock at each level, and borrows the transaction.
@@ -138,8 +145,8 @@ async fn main() -> Result<()> {
     let database_url = std::env::var("DATABASE_URL").context("set DATABASE_URL")?;
 
     // Each client stands in for a process.
-    let web_client = Client::connect(support::url()).await?;
-    let admin_client = Client::connect(support::url()).await?;
+    let connect = || Client::connect(support::url()).unavailable_after(UNAVAILABLE_AFTER);
+    let (web_client, admin_client) = (connect().await?, connect().await?);
     let web = Tree::connect(&web_client, &database_url).await?;
     let admin = Tree::connect(&admin_client, &database_url).await?;
     raw_sql(SCHEMA).execute(&admin.pool).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::{Client, LockError};
-use sqlx::{PgTransaction, query, query_scalar, raw_sql};
+use sqlx::{PgPool, PgTransaction, query, query_scalar, raw_sql};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -18,22 +18,28 @@ use tokio::time::sleep;
 use example::{CHILDREN, PATH, SCHEMA, SET_NAME, SET_PATH, Tree};
 use support::server::Server;
 use support::service::Service;
-use support::slow_link::SlowLink;
 use support::time::{eventually, with_timeout, with_timeout_after};
 
 #[allow(dead_code, reason = "`main` runs as a program")]
 #[path = "../../examples/sqlx/folder_tree.rs"]
 mod example;
+#[path = "../docs/failures.rs"]
+mod failures;
+mod rows;
 
 #[path = "../support"]
 #[allow(dead_code, reason = "these tests use a subset of the fixtures")]
 mod support {
+    pub mod frames;
+    pub mod proxy;
     pub mod resp;
     pub mod server;
     pub mod service;
-    pub mod slow_link;
     pub mod time;
 }
+
+const WRITE_LIMIT: Duration = Duration::from_secs(8);
+const IDLE_LIMIT: Duration = Duration::from_secs(10);
 
 const RENAMED: i64 = 2;
 const DEEPEST: i64 = 4;
@@ -55,8 +61,11 @@ struct Fleet {
     reader: Tree,
     writer: Tree,
     observer: Client,
-    database: Service,
-    _redis: Server,
+    /// The test's own connections, which have no timeouts.
+    control: PgPool,
+    database_url: String,
+    database: Arc<Service>,
+    redis: Server,
 }
 
 /// A write that waits in the database until `blocker` ends.
@@ -67,17 +76,24 @@ struct BlockedWrite {
 
 impl Fleet {
     async fn start() -> Result<Self> {
-        let (database, redis) = (Service::postgres(), Server::start());
+        let database = Arc::new(Service::postgres());
+        Self::start_in(database.url(), database).await
+    }
+
+    async fn start_in(database_url: String, database: Arc<Service>) -> Result<Self> {
+        let redis = Server::start();
         let connect = || Client::connect(redis.url());
         let fleet = Self {
-            reader: Tree::connect(&connect().await?, &database.url()).await?,
-            writer: Tree::connect(&connect().await?, &database.url()).await?,
+            reader: Tree::connect(&connect().await?, &database_url).await?,
+            writer: Tree::connect(&connect().await?, &database_url).await?,
             observer: connect().await?,
+            control: PgPool::connect(&database_url).await?,
+            database_url,
             database,
-            _redis: redis,
+            redis,
         };
-        raw_sql(SCHEMA).execute(&fleet.reader.pool).await?;
-        raw_sql(COMMIT_TRIGGER).execute(&fleet.reader.pool).await?;
+        raw_sql(SCHEMA).execute(&fleet.control).await?;
+        raw_sql(COMMIT_TRIGGER).execute(&fleet.control).await?;
         assert_eq!(fleet.count_stale().await?, 0);
         Ok(fleet)
     }
@@ -86,12 +102,13 @@ impl Fleet {
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        let mut blocker = self.reader.pool.begin().await?;
+        let mut blocker = self.control.begin().await?;
         raw_sql(statement).execute(&mut *blocker).await?;
         let caller = tokio::spawn(write(self.writer.clone()));
         poll_until("the write to block", async || {
-            let is_blocked = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)";
-            Ok(query_scalar(is_blocked).fetch_one(&self.reader.pool).await?)
+            let is_blocked = "SELECT EXISTS (SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
+                WHERE NOT granted AND datname = current_database())";
+            Ok(query_scalar(is_blocked).fetch_one(&self.control).await?)
         })
         .await?;
         Ok(BlockedWrite { caller, blocker })
@@ -120,7 +137,8 @@ impl Fleet {
     /// Waits for any transaction that has changed the row.
     async fn stored_path(&self, id: i64) -> Result<String> {
         let select = format!("{PATH} FOR SHARE");
-        Ok(query_scalar(&select).bind(id).fetch_one(&self.reader.pool).await?)
+        let path = query_scalar(&select).bind(id).fetch_one(&self.control);
+        Ok(with_timeout_after("the transaction to end", IDLE_LIMIT, path).await?)
     }
 
     async fn count_stale(&self) -> Result<usize> {
@@ -198,21 +216,6 @@ async fn key_per_level_leaves_every_path_stale() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn cancelled_caller_commits_and_leaves_no_path_stale() -> Result<()> {
-    for statement in [BLOCK_DEEPEST_LEVEL, BLOCK_COMMIT] {
-        let fleet = Fleet::start().await?;
-        let write = fleet.block(statement, rename).await?;
-        write.caller.abort();
-        assert!(write.caller.await.is_err_and(|error| error.is_cancelled()));
-        fleet.look_up_and_unblock(write.blocker).await?;
-        assert_eq!(fleet.stored_path(DEEPEST).await?, NEW_PATH);
-        assert_eq!(fleet.count_stale().await?, 0);
-    }
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL and Redis"]
 async fn loss_within_the_recursion_rolls_every_level_back() -> Result<()> {
     let fleet = Fleet::start().await?;
     let write = fleet.block(BLOCK_DEEPEST_LEVEL, rename).await?;
@@ -235,28 +238,11 @@ async fn loss_within_the_recursion_rolls_every_level_back() -> Result<()> {
 #[ignore = "needs PostgreSQL and Redis"]
 async fn stale_holder_changes_nothing() -> Result<()> {
     let fleet = Fleet::start().await?;
-    let later_holder = query("UPDATE example_folder_fence SET token = $1").bind(i64::MAX);
-    later_holder.execute(&fleet.reader.pool).await?;
+    let later_holder = query("INSERT INTO example_folder_fence VALUES ('example-tree', $1)");
+    later_holder.bind(i64::MAX).execute(&fleet.control).await?;
     let error = rename(fleet.writer.clone()).await.unwrap_err();
     assert_eq!(error.to_string(), "a later holder has written");
     assert_eq!(fleet.stored_path(DEEPEST).await?, OLD_PATH);
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL and Redis"]
-async fn rename_releases_the_tree_if_the_database_goes_silent() -> Result<()> {
-    let mut fleet = Fleet::start().await?;
-    let link = SlowLink::to(fleet.database.port());
-    let in_memory = Client::connect("memory://").await?; // its leases follow the paused clock
-    fleet.writer = Tree::connect(&in_memory, &fleet.database.url_at(link.port())).await?;
-    let write = fleet.block(BLOCK_DEEPEST_LEVEL, rename).await?;
-    link.set_round_trip(Duration::from_secs(3600));
-
-    tokio::time::pause();
-    let result = with_timeout_after("the write", Duration::from_secs(8), write.caller).await?;
-    assert!(result.unwrap_err().is::<Elapsed>());
-    assert!(fleet.writer.lock.lock().await.is_ok());
     Ok(())
 }
 
@@ -292,7 +278,7 @@ impl BeginGate {
     }
 }
 
-/// sqlx 0.8.4 to 0.9.0 return a connection to the pool within its transaction if `begin` is cancelled.
+/// sqlx can return a connection to the pool within its transaction if `begin` is cancelled.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn timeout_during_begin_loses_no_later_write() -> Result<()> {
@@ -309,7 +295,7 @@ async fn timeout_during_begin_loses_no_later_write() -> Result<()> {
     let caller = tokio::spawn(rename(writer.clone()));
     eventually("the BEGIN", || gate.has_stopped.load(SeqCst)).await;
     tokio::time::pause();
-    let result = with_timeout_after("the write", Duration::from_secs(8), caller).await?;
+    let result = with_timeout_after("the write", WRITE_LIMIT, caller).await?;
     assert!(result.unwrap_err().is::<Elapsed>());
     tokio::time::resume();
     gate.opened.notify_one();
@@ -330,7 +316,7 @@ async fn timeout_during_begin_loses_no_later_write() -> Result<()> {
     assert!(!connections.is_empty());
     let stored = query("SELECT FROM example_folder WHERE name = 'new'");
     assert_eq!(
-        stored.fetch_all(&fleet.reader.pool).await?.len(),
+        stored.fetch_all(&fleet.control).await?.len(),
         connections.len()
     );
     Ok(())
