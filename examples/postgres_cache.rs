@@ -17,7 +17,7 @@ use futures_util::future::select_all;
 use lockwright::{Client, KeyedCache};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::timeout;
-use tokio_postgres::{Client as Connection, NoTls};
+use tokio_postgres::{Client as Connection, Config, NoTls};
 
 mod support;
 
@@ -38,27 +38,43 @@ const LOG_CHANGE: &str = "INSERT INTO example_price_change VALUES ($1, $2)";
 
 /// Stands in for the pool of sqlx or deadpool.
 #[derive(Clone)]
-pub struct Pool(Arc<[Mutex<Connection>]>);
+pub struct Pool {
+    config: Arc<Config>,
+    connections: Arc<[Mutex<Connection>]>,
+}
 
 impl Pool {
     /// Opens all connections.
     pub async fn connect(url: &str) -> Result<Self> {
+        let mut config: Config = url.parse()?;
+        // The first ends a write that is blocked in the database, which would keep its key locked.
+        // The second unlocks the rows of a host that has gone silent.
+        config.options("-c statement_timeout=5s -c idle_in_transaction_session_timeout=10s");
         let mut connections = Vec::new();
         for _ in 0..POOL_SIZE {
-            let (connection, driver) = tokio_postgres::connect(url, NoTls).await?;
-            tokio::spawn(driver);
-            // A write that is blocked in the database would otherwise keep its key locked. A silent
-            // database enforces nothing, so the write also has a longer timeout of its own.
-            connection.batch_execute("SET statement_timeout = '5s'").await?;
-            connections.push(Mutex::new(connection));
+            connections.push(Mutex::new(open(&config).await?));
         }
-        Ok(Self(connections.into()))
+        Ok(Self {
+            config: config.into(),
+            connections: connections.into(),
+        })
     }
 
-    /// Waits for a free connection.
-    pub async fn get(&self) -> MutexGuard<'_, Connection> {
-        select_all(self.0.iter().map(|connection| Box::pin(connection.lock()))).await.0
+    /// Waits for a free connection, and replaces it if the server has closed it.
+    pub async fn get(&self) -> Result<MutexGuard<'_, Connection>> {
+        let waits = self.connections.iter().map(|connection| Box::pin(connection.lock()));
+        let mut connection = select_all(waits).await.0;
+        if connection.is_closed() {
+            *connection = open(&self.config).await?;
+        }
+        Ok(connection)
     }
+}
+
+async fn open(config: &Config) -> Result<Connection> {
+    let (connection, driver) = config.connect(NoTls).await?;
+    tokio::spawn(driver);
+    Ok(connection)
 }
 
 /// The state of one process.
@@ -72,7 +88,7 @@ impl Shop {
     /// Creates the cache, which clones share.
     pub fn new(client: &Client, pool: Pool) -> Self {
         let max_age = Duration::from_secs(300); // in case a connection breaks during a `COMMIT`
-        let prices = client.cache("prices", 10_000).max_age(max_age).keyed();
+        let prices = client.cache("prices", 10_000).max_age(max_age).keyed(); // `i32` keys
         Self { prices, pool }
     }
 
@@ -80,18 +96,18 @@ impl Shop {
     pub async fn price(&self, id: i32) -> Result<Option<i32>> {
         let pool = self.pool.clone();
         let select = async move {
-            let row = pool.get().await.query_opt(SELECT_PRICE, &[&id]).await?;
+            let row = pool.get().await?.query_opt(SELECT_PRICE, &[&id]).await?;
             anyhow::Ok(row.map(|row| row.get(0)))
         };
         let load = || async { timeout(Duration::from_secs(10), select).await? };
         Ok(*self.prices.get_with(&id, load).await?)
     }
 
-    /// Invalidates the price in every process. After `Interrupted`, the change may be committed.
+    /// Invalidates the price in every process. After an error, the change may be committed.
     pub async fn raise_price(&self, id: i32, cents: i32) -> Result<()> {
         let pool = self.pool.clone();
         let update = async move {
-            let mut connection = pool.get().await; // only once the lock is held
+            let mut connection = pool.get().await?; // only once the lock is held
             let transaction = connection.transaction().await?;
             transaction.execute(RAISE_PRICE, &[&id, &cents]).await?;
             transaction.execute(LOG_CHANGE, &[&id, &cents]).await?;
@@ -108,7 +124,7 @@ impl Shop {
         let load = |ids: Vec<i32>| {
             let pool = self.pool.clone(); // for each call, outside the `async` block
             let select = async move {
-                let rows = pool.get().await.query(SELECT_PRICES, &[&ids]).await?;
+                let rows = pool.get().await?.query(SELECT_PRICES, &[&ids]).await?;
                 let found: HashMap<i32, i32> =
                     rows.iter().map(|it| (it.get(0), it.get(1))).collect();
                 anyhow::Ok(ids.into_iter().map(move |id| (id, found.get(&id).copied())))
@@ -123,7 +139,7 @@ impl Shop {
 #[tokio::main]
 async fn main() -> Result<()> {
     let pool = Pool::connect(&std::env::var("DATABASE_URL")?).await?;
-    pool.get().await.batch_execute(SCHEMA).await?;
+    pool.get().await?.batch_execute(SCHEMA).await?;
 
     // Each client stands in for a process.
     let web_client = Client::connect(support::url()).await?;
