@@ -59,6 +59,7 @@ fn manual_has_the_same_code() {
         include_str!("../../src/locks/slot/time.rs")
     ));
     for (source, count) in [
+        (include_str!("../docs/fair_queues/pool.rs"), 1),
         (include_str!("caches.rs"), 2),
         (include_str!("effects/manual.rs"), 14),
         (include_str!("effects/runner.rs"), 3),

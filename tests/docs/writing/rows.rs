@@ -19,7 +19,7 @@ const LONG_LEASE: Duration = Duration::from_secs(300);
 const SHORT_LEASE: Duration = Duration::from_secs(6);
 
 /// Row of writing.md: Redis loses the lock in a restart or failover
-/// Row of writing.md: The host goes silent
+/// Row of writing.md: The holder's host loses its power or network
 /// Row of writing.md: The process is killed
 /// Row of writing.md: The work hangs or outlasts its limit
 /// Row of writing.md: The work panics
