@@ -237,15 +237,43 @@ fn program_warns_if_and_only_if_it_hangs() {
     );
 }
 
-/// Few generated programs need this excuse.
-#[test]
-fn outage_ends_a_cycle_through_a_queued_writer() {
-    let call = |name, kind, work, callees| Call {
+fn call(name: &'static str, kind: Kind, work: Duration, callees: Vec<Call>) -> Call {
+    Call {
         targets: vec![Target { name, kind }],
         is_write: false,
         work,
         callees,
-    };
+    }
+}
+
+/// Few generated programs have waits that resemble a cycle for long enough.
+#[test]
+fn long_waits_without_a_cycle_log_nothing() {
+    let slow = |name| call(name, Kind::Exclusive, 2 * WARNING_BOUND, Vec::new());
+    let hold = |name, callees| call(name, Kind::Exclusive, SECOND, callees);
+    let nest = |outer, inner| hold(outer, vec![hold(inner, Vec::new())]);
+    let chain = vec![nest("d", "a"), nest("a", "b"), nest("b", "c"), slow("c")];
+    // The second sibling waits only for the first, although the third is also within `a`.
+    let siblings = vec![slow("a"), nest("b", "a"), nest("c", "b")];
+    let turns = vec![hold("a", siblings), nest("d", "a")];
+
+    let log = Arc::<Coverage>::default();
+    let _counting = log.install();
+    for tasks in [chain, turns] {
+        fastrand::seed(0);
+        let program = Program {
+            round_trip: NEAR,
+            clients: tasks.len(),
+            disturbance: None,
+            tasks,
+        };
+        assert_eq!(program.run(&log), Ending::Quiet, "{program:?}");
+    }
+}
+
+/// Few generated programs need this excuse.
+#[test]
+fn outage_ends_a_cycle_through_a_queued_writer() {
     let callee = |name, kind| vec![call(name, kind, MILLI, Vec::new())];
     let mut program = Program {
         round_trip: NEAR,
