@@ -11,6 +11,7 @@ use super::queue::Event::{Started, Succeeded};
 use super::queue::{Caller, NO_LIMIT, Queue, SECOND, in_turn, lock_error_of, result_of};
 use super::*;
 use crate::failures::{Failure, Network, run_each};
+use crate::support::failover::{Failover, Route};
 use crate::support::server::Server;
 
 /// Row of fair-queues.md: Redis loses its data in a restart or a failover
@@ -54,6 +55,18 @@ fn later_jobs_run_in_order_after_each_failure() {
         }
         Ok(())
     });
+}
+
+/// Row of fair-queues.md: Redis loses its data in a restart or a failover
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn later_jobs_overlap_a_job_whose_lock_a_failover_has_lost() -> Result<()> {
+    let mut redis = Failover::start(Route::Sentinel).await;
+    let queue = Queue::at(redis.url()).await?;
+    let host = Client::connect(&queue.url).await?;
+    redis.promote().await;
+    let first = overtake_first_job(&queue, &host, || redis.finish()).await?;
+    finish_without_lock(&queue, first).await
 }
 
 /// Returns the caller of the last one.

@@ -1,6 +1,7 @@
 //! The guide's table of failures, with its write on Redis and PostgreSQL.
 
 use lockwright::LockError;
+use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 use tokio::time::error::Elapsed;
@@ -10,6 +11,7 @@ use super::parcel::{Parcel, Shipping};
 use super::*;
 use crate::database::{until, until_blocked};
 use crate::failures::{Failure, Network, run_each};
+use crate::support::failover::{Failover, Route};
 use crate::support::server::Server;
 use crate::support::service::Service;
 use crate::support::time::{with_timeout, with_timeout_after};
@@ -87,6 +89,42 @@ async fn outage_fails_a_new_write_and_delays_the_result_of_a_running_one() -> Re
     assert!(!caller.is_finished());
     case.redis.restart();
     assert_interrupted(with_timeout("the running write", caller).await?)
+}
+
+/// Row of writing.md: Redis loses the lock in a restart or failover
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn holder_on_the_new_primary_waits_at_the_fence() -> Result<()> {
+    let postgres = Service::postgres();
+    let parcel = Parcel::create(&postgres).await?;
+    let mut redis = Failover::start(Route::Sentinel).await;
+    let first = Client::connect(redis.url()).lease(LONG_LEASE).await?;
+    let second = Client::connect(redis.promote().await).await?;
+    let Shipping { caller, reply } = parcel.start_shipping(&first, &Pool::new(&parcel.url)?).await;
+    redis.finish();
+    overlap_at_the_fence(&parcel, &second, reply).await?;
+    assert_interrupted(with_timeout("the first write", caller).await?)
+}
+
+/// Lets the first write, which awaits `reply`, commit once that of `second` waits at the fence.
+async fn overlap_at_the_fence(
+    parcel: &Parcel,
+    second: &Client,
+    reply: oneshot::Sender<Failure>,
+) -> Result<()> {
+    assert!(!parcel.is_shipped().await?);
+    let overlap = async {
+        until_blocked(&parcel.database, 1).await?;
+        let at_fence = "SELECT FROM pg_stat_activity WHERE datname = current_database()
+            AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO fence%'";
+        parcel.database.query_one(at_fence, &[]).await?;
+        drop(reply);
+        Ok(())
+    };
+    tokio::try_join!(with_timeout("the retry", parcel.ship(second)), overlap)?;
+    assert!(parcel.is_shipped().await?);
+    assert_eq!(parcel.courier_calls(), 1);
+    Ok(())
 }
 
 fn assert_interrupted(result: Result<()>) -> Result<()> {
@@ -191,16 +229,7 @@ impl Case {
         let Shipping { caller, reply } = self.start_shipping().await;
         self.redis.restart();
         self.other = Client::connect(self.redis.url()).await?; // has no backoff to wait for
-        let overlap = async {
-            until_blocked(&self.parcel.database, 1).await?;
-            let at_fence = "SELECT FROM pg_stat_activity WHERE datname = current_database()
-                AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO fence%'";
-            self.parcel.database.query_one(at_fence, &[]).await?;
-            drop(reply);
-            Ok(())
-        };
-        tokio::try_join!(self.retry_elsewhere(), overlap)?;
-        assert_eq!(self.parcel.courier_calls(), 1);
+        overlap_at_the_fence(&self.parcel, &self.other, reply).await?;
         assert_interrupted(with_timeout("the first write", caller).await?)
     }
 
