@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::harness::{command, connect};
 use crate::support::sentinel::Sentinel;
 use crate::support::server::Server;
-use crate::support::time::with_timeout;
+use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{MILLI, Result, SECOND};
 
 /// Looks up the keys `0..count`, and returns how many of them were loaded by each query.
@@ -108,5 +108,21 @@ async fn acl_for_the_keys_alone_still_allows_caching() -> Result {
         cache.clear_everywhere().await,
         Err(LockError::Refused(_))
     ));
+    Ok(())
+}
+
+/// Without the eviction, the write would wait for minutes, until the reader renews its entry.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn writer_evicts_a_crashed_one_whose_message_the_reader_has_missed() -> Result {
+    let server = Server::start();
+    let (reader, writer) = (connect(server.url()).await, connect(server.url()).await);
+    let cache = reader.cache("c", 8).lease(120 * SECOND);
+    assert_eq!(page(&cache, 1).await?, [1]);
+    let crashed = "crashed:1 1000000000 1000000000 30000 ";
+    server.connection().ok(&["RPUSH", "lockwright:{c:0}:queue", crashed]);
+    let write = writer.cache::<u64>("c", 8).write("0").lock();
+    with_timeout_after("the write", 9 * SECOND, write).await?.unlock().await?;
+    assert_eq!(page(&cache, 1).await?, [1]);
     Ok(())
 }

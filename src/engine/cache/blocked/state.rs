@@ -11,7 +11,7 @@
 //! | A writer that is | Sees | And then |
 //! |---|---|---|
 //! | Queued | A holder that has sent no heartbeat yet, while the writer is at the head | Repeats its request once, in case the message was lost |
-//! | Queued | An unresponsive holder, for the first time | Repeats its request if it is the head, and steps aside. It *awaits* all holds that caches have now |
+//! | Queued | An unresponsive holder, for the first time | Repeats its request, and steps aside. It *awaits* all holds that caches have now |
 //! | Queued | An unresponsive holder of an awaited hold | The same again |
 //! | Queued | Any other holder | Stays, so it cannot starve: no new hold is granted or awaited |
 //! | Aside | No awaited hold, or an error | Queues |
@@ -348,9 +348,8 @@ impl Writer {
                 let is_head = listing.waiters.first().is_some_and(|it| self.is_own(it));
                 if idle_time(idlest) >= HEARTBEAT_TIMEOUT + listing.event_delay {
                     // A holder that has just reconnected learns of the writer only through this.
-                    if is_head {
-                        self.ticket.on_recheck();
-                    }
+                    // Further back, only this gets a crashed head evicted, as no recheck is due yet.
+                    self.ticket.on_recheck();
                     self.step_aside(listing, &idlest.client);
                 } else if idle_time(idlest) >= POLL_INTERVAL && is_head && !has_reminded {
                     let has_reminded = true;
