@@ -13,7 +13,8 @@ pub enum Reply {
     Queued {
         position: u64,
     },
-    /// The same, after the ticket has used its [`may_rejoin`](super::Request::may_rejoin).
+    /// The same, after the ticket has used its [`may_rejoin`](super::Request::may_rejoin). At position 0,
+    /// the same call may have handed the lock to it.
     Rejoined {
         position: u64,
     },

@@ -14,7 +14,8 @@
   Replies:
     granted <token> <contended>
     queued <position>     the number of waiters ahead
-    rejoined <position>   the same, if the entry was missing (`rejoin` and `rejoin_wait`)
+    rejoined <position>   the same, if the entry was missing (`rejoin` and `rejoin_wait`). At
+                          position 0, this call may have handed the lock to the caller
     busy                  (`try` and `enter`)
     deadlock              the owner holds permits and would have to wait for more
     limit <limit>         the holders of this semaphore use a different permit limit
@@ -108,6 +109,10 @@ local function acquire(lock, request)
   end
   local head_has_lease = (next(state.liveness_leases) or next(state.grace_periods)) ~= nil
   local head, grace = hand_off(lock, old_head, request.token_floor, request.ticket)
+  if has_rejoined and state.holds[request.ticket] then
+    -- The handoff has sent the grant. Only this reply shows that the client's other entries may be missing.
+    return 'rejoined 0'
+  end
 
   local is_reentry = state.permits_by_owner[owner_of(request)] ~= nil
   if request.operation == 'enter' and not is_reentry then

@@ -103,12 +103,16 @@ fn v3_with_current_rules() -> String {
     replace_once(&v3(), anchor, &format!("and state.limit or {rule} -- that"))
 }
 
-/// Returns version 8 with the one rule that version 9 has added: a shared request that returns pauses
-/// the others only if the hash was lost.
+/// Returns version 8 with the two rules that version 9 has added: a shared request that returns pauses
+/// the others only if the hash was lost, and its reply is still `rejoined` if it is granted at once.
 fn v8_with_current_rules() -> String {
     const ANCHOR: &str = "if may_pass_others and ";
     const RULE: &str = "(request.permits == request.limit or lock.state.token == '0') and ";
-    replace_once(&v8(), ANCHOR, &[ANCHOR, RULE].concat())
+    const HANDOFF: &str = "hand_off(lock, old_head, request.token_floor, request.ticket)";
+    const REPLY: &str =
+        " if has_rejoined and state.holds[request.ticket] then return 'rejoined 0' end";
+    let script = replace_once(&v8(), ANCHOR, &[ANCHOR, RULE].concat());
+    replace_once(&script, HANDOFF, &[HANDOFF, REPLY].concat())
 }
 
 /// If one owner mixes limits, the smallest applies. Before version 4, it is the last in the hash.

@@ -196,7 +196,9 @@ fn returning_shared_waiter_does_not_pause_the_others() {
     for terms in SHARED {
         let mut queue = Queue(Server::default());
         assert_eq!(queue.call_with(0, "acquire", "b:02", terms), "granted");
-        assert_eq!(queue.call_with(100, "rejoin", "a:01", terms), "granted");
+        queue.connect("a");
+        assert_eq!(queue.call_with(100, "rejoin", "a:01", terms), "rejoined");
+        queue.assert_sent("granted a:01 ");
         assert_eq!(queue.call_with(100, "try", "b:03", terms), "granted");
     }
 }

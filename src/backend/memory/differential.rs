@@ -164,6 +164,7 @@ async fn returning_job_pauses_a_pool_only_if_nothing_is_stored() {
         assert_eq!(harness.call(operation, &job("0:02")).await, expected);
         harness.call(Release, &job("0:02")).await;
         advance(GRACE_PERIOD).await;
+        assert_eq!(harness.call(Acquire, &job("1:01")).await, "rejoined 0");
         let reply = harness.call(Acquire, &job("1:01")).await;
         assert!(reply.starts_with("granted"), "{reply} after {operation:?}");
     }

@@ -2,7 +2,8 @@
 //!
 //! Jobs queue one by one behind a gate, and one fault strikes while they run. The only jobs that may be
 //! passed are those of the manual's exceptions that can occur here: their runner is still away, or it
-//! has relaxed its rechecks and has yet to notice a flush. The queue must also keep moving.
+//! has relaxed its rechecks and has yet to notice a flush, or has let a hold from a snapshot expire.
+//! The queue must also keep moving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -19,11 +20,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::coverage::Coverage;
 use crate::engine::{LockTable, RETRY_DELAY};
 use crate::error::LockError;
+use crate::fleet::{Fleet, NEAR};
 use crate::history::connect;
 use crate::locks::Lock;
 use crate::node::{CLUSTER, Node, POLLING, SENTINEL};
 use crate::protocol::timing::{GRACE_PERIOD, RECHECK_INTERVAL, RELAXED_RECHECK_INTERVAL};
-use crate::protocol::{Capabilities, HANDOFF_LEASE, Kind};
+use crate::protocol::{Capabilities, HANDOFF_LEASE, Kind, Operation, Request};
 use crate::uneven::Delay;
 use crate::{MILLI, SECOND, one_in, pick, up_to};
 
@@ -31,6 +33,7 @@ use crate::{MILLI, SECOND, one_in, pick, up_to};
 const MIN_BOUND_PERCENT: usize = 50;
 const REGULAR_SCENARIOS: u64 = 240;
 const LEASE: Duration = Duration::from_secs(30);
+const DRAIN_TIME: Duration = Duration::from_secs(600);
 /// After an outage, the clients reconnect within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
 
@@ -142,13 +145,16 @@ struct Aftermath {
     /// The runners whose jobs may be passed, until `excused_until`.
     excused: BTreeSet<usize>,
     excused_until: Instant,
+    /// When a runner has let a hold expire. That evicts its waiters, which return only once.
+    evicted_at: BTreeMap<usize, Instant>,
     max_idle: Duration,
 }
 
 impl Aftermath {
     /// Returns whether a later job that starts at `start` may pass `job`.
     fn excuses(&self, job: &Job, start: Instant) -> bool {
-        self.excused.contains(&job.runner) && start < self.excused_until
+        (self.excused.contains(&job.runner) && start < self.excused_until)
+            || self.evicted_at.get(&job.runner).is_some_and(|&at| start >= at)
     }
 }
 
@@ -171,6 +177,10 @@ impl Tally {
             }
         }
     }
+}
+
+fn runner_of(ticket: &str) -> usize {
+    ticket[1..2].parse().unwrap()
 }
 
 impl Site {
@@ -236,7 +246,7 @@ impl Site {
     fn runners_with_a_hold_that_expires_within(&self, time: Duration) -> BTreeSet<usize> {
         let holders = self.node.inspect("a").into_iter().flat_map(|lock| lock.holders);
         let expiring = holders.filter(|hold| hold.left < Some(time));
-        expiring.map(|hold| hold.ticket[1..2].parse().unwrap()).collect()
+        expiring.map(|hold| runner_of(&hold.ticket)).collect()
     }
 
     async fn inflict(&self, fault: Fault, snapshot: Keys) -> Aftermath {
@@ -305,8 +315,30 @@ impl Site {
                     Fault::Flush => interval + self.slack(),
                     Fault::Outage(_) | Fault::Absence => self.slack(),
                 },
+            evicted_at: BTreeMap::new(),
             max_idle,
         }
+    }
+
+    /// Returns when each runner has first let a hold of a `finished` ticket expire.
+    async fn expiries(&self, finished: &BTreeSet<String>) -> BTreeMap<usize, Instant> {
+        let (mut expiries, step) = (BTreeMap::new(), 200 * MILLI);
+        while !self.tickets().is_disjoint(finished) {
+            for hold in self.node.inspect("a").into_iter().flat_map(|lock| lock.holders) {
+                if finished.contains(&hold.ticket) && hold.left <= Some(step) {
+                    expiries.entry(runner_of(&hold.ticket)).or_insert(Instant::now());
+                }
+            }
+            sleep(step).await;
+        }
+        expiries
+    }
+
+    /// Returns the holders and the waiters.
+    fn tickets(&self) -> BTreeSet<String> {
+        let locks = self.node.inspect("a").into_iter();
+        let tickets = locks.flat_map(|lock| lock.holders.into_iter().chain(lock.waiters));
+        tickets.map(|it| it.ticket).collect()
     }
 
     /// Allows for three round trips, in which a waiter reconnects, rejoins, and confirms its grant.
@@ -324,7 +356,7 @@ impl Site {
 
     /// Returns the jobs, once all have ended. Only those of `failing` may fail.
     async fn finish(&mut self, failing: Option<usize>) -> Result<Vec<Job>, String> {
-        let outcomes = timeout(600 * SECOND, join_all(self.tasks.drain(..))).await;
+        let outcomes = timeout(DRAIN_TIME, join_all(self.tasks.drain(..))).await;
         let outcomes = outcomes.map_err(|_| "the queue is stuck")?;
         let jobs = self.jobs.lock().unwrap().clone();
         for (job, outcome) in jobs.iter().zip(outcomes) {
@@ -403,10 +435,14 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
         }
     }
     sleep(up_to(2 * HANDOFF_LEASE)).await;
+    let mut finished = site.tickets();
     drop(gate);
     sleep(up_to(3 * SECOND)).await;
 
-    let aftermath = site.inflict(fault, snapshot).await;
+    for waiter in site.node.inspect("a").into_iter().flat_map(|lock| lock.waiters) {
+        finished.remove(&waiter.ticket);
+    }
+    let mut aftermath = site.inflict(fault, snapshot).await;
     // A newcomer cannot know of the waiters that have yet to notice a flush.
     sleep(
         if fault == Fault::Flush {
@@ -418,6 +454,12 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
     .await;
     for _ in 0..3 {
         site.submit(runners - 1, random_job().1).await;
+    }
+
+    // Only a recheck tells a runner of a finished job's hold, and a relaxed one can come too late.
+    if rechecks == Rechecks::Relaxed && fault == Fault::Outage(Data::OldSnapshot) {
+        let expiries = timeout(DRAIN_TIME, site.expiries(&finished)).await;
+        aftermath.evicted_at = expiries.map_err(|_| "a finished job stays in the queue")?;
     }
 
     let describe = |violation| format!("{primitive:?}, {fault:?}: {violation}");
@@ -500,4 +542,34 @@ async fn runner_that_keeps_leaving_returns_to_its_position_once() {
         sleep(2 * SECOND).await;
         assert_eq!(position(), Some(expected));
     }
+}
+
+/// Only the runner's first waiter rechecks, and it is granted without a pause.
+#[tokio::test(start_paused = true)]
+async fn readers_return_together_if_a_newcomer_has_come_first() {
+    let site = Site::new(Primitive::ReadWrite, Rechecks::Regular, 2);
+    let _gate = site.lock(1, true).await.unwrap();
+    let readers = tokio::spawn(join_all((0..10).map(|_| site.lock(0, false).lock())));
+    sleep(SECOND).await;
+    site.node.server().db.keys.clear();
+    let _newcomer = site.lock(1, false).await.unwrap();
+    let guards = timeout(RECHECK_INTERVAL, readers).await.expect("one recheck should suffice");
+    assert!(guards.unwrap().iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_reader_needs_no_message_for_its_grant() {
+    let fleet = Fleet::new(NEAR);
+    let (holder, runner) = (fleet.client(), fleet.client());
+    let gate = holder.lock(Kind::Write, "a").await.unwrap();
+    let read = tokio::spawn(runner.lock(Kind::Read, "a").fair().lock());
+    sleep(SECOND).await;
+    runner.lose_messages();
+    let backend = &holder.table.session.backend;
+    let waiter = backend.inspect_one("a").await.unwrap().unwrap().waiters.remove(0);
+    let eviction = Request::for_ticket("a", &waiter.ticket);
+    backend.call(Operation::Revoke, &eviction).await.unwrap();
+    gate.unlock().await.unwrap();
+    let read = timeout(RECHECK_INTERVAL, read).await.expect("one recheck should suffice");
+    assert!(read.unwrap().is_ok());
 }

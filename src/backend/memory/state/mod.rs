@@ -97,6 +97,10 @@ impl LockState {
         self.expire_holds(Some(caller));
         let has_rejoined = self.restore_position(caller);
         self.promote_waiters(Some(caller));
+        // The handoff has sent the grant, and the client also has to learn of the missing entry.
+        if has_rejoined && self.holders().any(|holder| holder.ticket() == caller.ticket()) {
+            return Reply::Rejoined { position: 0 };
+        }
         match self.try_grant(caller) {
             Reply::Busy if has_rejoined => Reply::Rejoined {
                 position: self.enqueue(caller),

@@ -108,6 +108,10 @@ impl OwnedTicket {
             Ok(Reply::Queued { .. }) => self.on_queued(Queued::Plain, sent_at),
             Ok(Reply::Rejoined { position }) => {
                 self.on_queued(Queued::Restored, sent_at);
+                // The lock may have been handed to it, and that message can be late or lost.
+                if position == 0 {
+                    self.ticket.on_recheck();
+                }
                 return Ok(Reply::Queued { position });
             }
             _ => {}
