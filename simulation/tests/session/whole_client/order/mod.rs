@@ -143,6 +143,8 @@ struct Aftermath {
     ended_at: Instant,
     /// From the start of the fault until every failed request has been repeated.
     retries: Range<Instant>,
+    /// How many jobs had left the server's queue before the fault.
+    granted_before: usize,
     /// The runners whose jobs may be passed, until `excused_until`.
     excused: BTreeSet<usize>,
     excused_until: Instant,
@@ -252,6 +254,7 @@ impl Site {
 
     async fn inflict(&self, fault: Fault, snapshot: Keys) -> Aftermath {
         let started_at = Instant::now();
+        let waiting = self.node.inspect("a").map_or(0, |lock| lock.waiters.len());
         let length = 500 * MILLI + up_to(7 * SECOND);
         let mut excused = BTreeSet::from([0]);
         let mut max_idle = GRACE_PERIOD;
@@ -309,6 +312,7 @@ impl Site {
         Aftermath {
             ended_at,
             retries: started_at..retried_at,
+            granted_before: self.tasks.len() - waiting,
             excused,
             excused_until: retried_at
                 + match fault {
@@ -373,9 +377,13 @@ impl Site {
     fn check_order(&self, jobs: &[Job], aftermath: &Aftermath) -> Result<(), String> {
         for (later, job) in jobs.iter().enumerate() {
             let Some(start) = job.started else { continue };
+            // The fault can erase a joint grant that only some of its jobs have heard of.
+            let is_handoff_cut = later < aftermath.granted_before
+                && start + self.handoff_time() > aftermath.retries.start;
             // Jobs that are granted together start in any order.
             let slack = match self.primitive {
                 Primitive::Lock => Duration::ZERO,
+                _ if is_handoff_cut => continue,
                 _ if aftermath.retries.contains(&start) => RETRY_DELAY + self.handoff_time(),
                 _ => self.handoff_time(),
             };
@@ -520,4 +528,14 @@ fn order_holds_with_relaxed_rechecks() {
 #[test]
 fn order_holds_in_polling_mode() {
     check_sample(Rechecks::Polling, 24);
+}
+
+/// Nine readers are granted together, and only four of them poll before the flush.
+#[test]
+fn flush_during_a_joint_handoff_keeps_the_order_of_the_other_jobs() {
+    let tally = &mut Tally::default();
+    assert_eq!(
+        run(1805229435273, Fault::Flush, Rechecks::Polling, tally),
+        Ok(())
+    );
 }

@@ -45,8 +45,8 @@ async fn readers_return_together_if_a_newcomer_has_come_first() {
     assert!(guards.unwrap().iter().all(Result::is_ok));
 }
 
-/// It returns after a reconnect. Otherwise the missing entry would wake all of the client's waiters,
-/// including this one.
+/// The reader returns after a reconnect. Otherwise the missing entry would wake all of the client's
+/// waiters, including this one.
 #[tokio::test(start_paused = true)]
 async fn returning_reader_needs_no_message_for_its_grant() {
     let fleet = Fleet::new(NEAR);
@@ -55,7 +55,7 @@ async fn returning_reader_needs_no_message_for_its_grant() {
     let read = tokio::spawn(runner.lock(Kind::Read, "a").fair().lock());
     sleep(SECOND).await;
     runner.lose_messages();
-    runner.kill();
+    runner.kill(); // until the reconnect below
     let backend = &holder.table.session.backend;
     let waiter = backend.inspect_one("a").await.unwrap().unwrap().waiters.remove(0);
     let eviction = Request::for_ticket("a", &waiter.ticket);
