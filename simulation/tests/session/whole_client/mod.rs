@@ -50,6 +50,7 @@ use self::run::run;
 use self::shrink::shrink;
 use crate::fleet::{Fleet, NEAR, work};
 use crate::protocol::Kind;
+use crate::uneven::Delay;
 use crate::{MILLI, SECOND, one_in, pick};
 
 /// How many failures of one property are shrunk and printed.
@@ -163,6 +164,14 @@ fn ported_programs_are_safe_and_free_idle_entries() {
         generator::port(&mut program);
         program
     });
+}
+
+/// Other applications never let the server rest, so the releases of 60 entries outlast a lease.
+#[test]
+fn dropped_cache_is_released_once_the_server_has_time() {
+    let seed = 1805229437252;
+    assert_eq!(generate(seed).delay, Delay::Pauses(400 * MILLI));
+    run(seed, &generate(seed)).unwrap();
 }
 
 #[test]

@@ -15,6 +15,8 @@ use super::observer::{Property, Violation};
 use super::program::{Action, CLIENTS, Fault, Mode, NAMES, Program, Step, count};
 use super::world::World;
 use crate::SECOND;
+use crate::protocol::TicketId;
+use crate::uneven::Delay;
 
 /// How long a lookup takes to give way in a cycle, or to pass a load that may wait for it.
 const GIVES_WAY_AFTER: Duration = Duration::from_secs(7);
@@ -142,13 +144,13 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
         let client = world.clients.iter().find(|client| client.id == id);
         client.is_some_and(|client| !client.state.get().is_impaired)
     };
-    let remaining_hold = || {
+    let remaining_hold = |is_due: fn(&str) -> bool| {
         (0..CLIENTS).for_each(|client| world.drop_caches(client));
         let locks = NAMES
             .iter()
             .filter_map(|name| world.nodes.iter().find_map(|it| it.inspect(name)));
         let mut tickets = locks.flat_map(|lock| lock.holders.into_iter().chain(lock.waiters));
-        tickets.find(|ticket| is_open(&ticket.client))
+        tickets.find(|ticket| is_open(&ticket.client) && is_due(&ticket.ticket))
     };
     // Loads and writes outlive their callers. Each has a reference to the world.
     let is_working = || Arc::strong_count(world) > 1;
@@ -156,9 +158,17 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
     let detail = || "a load or write never ends".to_owned();
     world.observer().check(Property::TasksFinish, !is_working(), detail);
 
-    let is_released = eventually(world.lease, || remaining_hold().is_none()).await;
-    let detail = || format!("{:?} is not released", remaining_hold());
-    world.observer().check(Property::NothingIsLeft, is_released, detail);
+    let deadline = Instant::now() + world.lease;
+    let check_release = async |is_due: fn(&str) -> bool| {
+        let time_left = deadline - Instant::now();
+        let is_released = eventually(time_left, || remaining_hold(is_due).is_none()).await;
+        let detail = || format!("{:?} is not released", remaining_hold(is_due));
+        world.observer().check(Property::NothingIsLeft, is_released, detail);
+    };
+    check_release(|ticket| !TicketId::parse(ticket).is_for_cache()).await;
+    // Unless a writer waits, a cache's entries are released only when the server has time.
+    world.nodes.iter().for_each(|node| node.set_delay(Delay::Even));
+    check_release(|_| true).await;
 
     join_all((0..CLIENTS).map(|client| world.close(client))).await;
     let tasks = || Handle::current().metrics().num_alive_tasks();
