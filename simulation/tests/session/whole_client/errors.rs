@@ -34,6 +34,15 @@ pub enum Call<'a> {
 impl Caller {
     pub fn on_error(&self, name: &str, call: Call, error: &LockError) {
         self.event("error from", name);
+        if let Call::Lookup {
+            lookup, started, ..
+        } = &call
+            && matches!(error, LockError::TimedOut { .. })
+            && started.elapsed() >= LOOKUP_TIMEOUT
+            && self.locks.iter().any(|lock| lookup.keys().contains(&lock.name))
+        {
+            self.world.observer().has_reentry_timed_out = true;
+        }
         let detail = || format!("{name} failed with {error:?}");
         if self.world.mode == Mode::Nesting || self.is_sick() {
             self.check(

@@ -9,7 +9,7 @@
 //!    within a small factor of the work ahead of it.
 //! 4. Recovery: on a server of finite capacity, a fleet returns to its steady state after any
 //!    disturbance, and loses no lock. [`overload`] generates those runs.
-//! 5. No silent hang: a program that ends logs no cycle of calls. [`cycles`] generates the programs
+//! 5. No silent hang: only a program that hangs logs a cycle of calls. [`cycles`] generates the programs
 //!    that hang in one, and have to log it.
 //!
 //! [`order`] checks that a fair queue keeps its order through outages and the loss of its data.
@@ -108,8 +108,8 @@ fn check_programs(seeds: Range<u64>, generate: fn(u64) -> Program) -> Arc<Covera
     let _counting = coverage.install();
     let run = |seed, program: &Program| {
         let earlier = coverage.cycle_warnings();
-        run(seed, program)?;
-        (coverage.cycle_warnings() == earlier).then_some(()).ok_or_else(|| Violation {
+        let is_correct = run(seed, program)?.has_hung || coverage.cycle_warnings() == earlier;
+        is_correct.then_some(()).ok_or_else(|| Violation {
             property: Property::NoFalseDeadlock,
             detail: "a cycle of calls was logged".to_owned(),
         })
@@ -172,6 +172,13 @@ fn dropped_cache_is_released_once_the_server_has_time() {
     let seed = 1805229437252;
     assert_eq!(generate(seed).delay, Delay::Pauses(400 * MILLI));
     run(seed, &generate(seed)).unwrap();
+}
+
+/// Under two write locks, two joined calls each re-enter one of them and look up the other's key.
+#[test]
+fn siblings_that_look_up_each_others_keys_log_their_cycle() {
+    let seed = 1805229435737;
+    assert!(check_programs(seed..seed + 1, generate).cycle_warnings() > 0);
 }
 
 #[test]

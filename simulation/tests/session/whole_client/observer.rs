@@ -24,7 +24,7 @@ pub enum Property {
     DocumentedError,
     /// Nothing fails in a healthy client under steady traffic.
     NoFalseAlarm,
-    /// A program that ends logs no cycle of calls.
+    /// A program that does not hang logs no cycle of calls.
     NoFalseDeadlock,
     /// Under steady traffic, a wait is within a small factor of the work ahead of it.
     WaitIsBounded,
@@ -101,6 +101,8 @@ pub struct Observer {
     pub completed_slot: u64,
     /// The lookups that have failed to end a cycle.
     pub gave_way: u32,
+    /// A lookup has waited until its deadline, although its caller had locked one of its keys.
+    pub has_reentry_timed_out: bool,
     /// The acquires and lookups within another lock, which a cycle needs two of.
     pub nested_waits: Activity,
     pub violation: Option<Violation>,
@@ -139,6 +141,7 @@ impl Observer {
             rows: BTreeMap::new(),
             completed_slot: 0,
             gave_way: 0,
+            has_reentry_timed_out: false,
             nested_waits: Activity::default(),
             violation: None,
             fingerprint: DefaultHasher::new(),

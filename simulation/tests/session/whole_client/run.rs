@@ -24,9 +24,16 @@ const GIVES_WAY_AFTER: Duration = Duration::from_secs(7);
 /// Each wait of the steady traffic has a bound of its own. This one catches a wait that never ends.
 const TRAFFIC_TIME: Duration = Duration::from_secs(20_000);
 
-/// Returns the fingerprint of the run.
+/// What a run without a violation has shown.
+#[derive(PartialEq, Debug)]
+pub struct Report {
+    fingerprint: u64,
+    /// The program has hung until the deadline of a lookup that re-entered its caller's lock.
+    pub has_hung: bool,
+}
+
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-pub async fn run(seed: u64, program: &Program) -> Result<u64, Violation> {
+pub async fn run(seed: u64, program: &Program) -> Result<Report, Violation> {
     fastrand::seed(seed);
     let fault = program.tasks.iter().find_map(|it| find_fault(&it.steps));
     let world = World::new(program, fault);
@@ -70,7 +77,11 @@ pub async fn run(seed: u64, program: &Program) -> Result<u64, Violation> {
     let parked = take(&mut *world.parked.lock().unwrap());
     drop(parked);
     let mut observer = world.observer();
-    observer.violation.take().map_or(Ok(observer.fingerprint()), Err)
+    let report = Report {
+        fingerprint: observer.fingerprint(),
+        has_hung: observer.has_reentry_timed_out,
+    };
+    observer.violation.take().map_or(Ok(report), Err)
 }
 
 fn find_fault(steps: &[Step]) -> Option<Fault> {
