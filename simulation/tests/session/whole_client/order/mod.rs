@@ -379,7 +379,8 @@ impl Site {
             let Some(start) = job.started else { continue };
             // The fault can erase a joint grant that only some of its jobs have heard of.
             let is_handoff_cut = later < aftermath.granted_before
-                && start + self.handoff_time() > aftermath.retries.start;
+                && start + self.handoff_time() > aftermath.retries.start
+                && start < aftermath.retries.start + self.handoff_time();
             // Jobs that are granted together start in any order.
             let slack = match self.primitive {
                 Primitive::Lock => Duration::ZERO,
