@@ -39,7 +39,10 @@ impl Caller {
         } = &call
             && matches!(error, LockError::TimedOut { .. })
             && started.elapsed() >= LOOKUP_TIMEOUT
-            && self.locks.iter().any(|lock| lookup.keys().contains(&lock.name))
+            && self
+                .locks
+                .iter()
+                .any(|it| it.is_on_call_path && lookup.keys().contains(&it.name))
         {
             self.world.observer().has_reentry_timed_out = true;
         }

@@ -9,8 +9,8 @@
 //!    within a small factor of the work ahead of it.
 //! 4. Recovery: on a server of finite capacity, a fleet returns to its steady state after any
 //!    disturbance, and loses no lock. [`overload`] generates those runs.
-//! 5. No silent hang: only a program that hangs logs a cycle of calls. [`cycles`] generates the programs
-//!    that hang in one, and have to log it.
+//! 5. No silent hang: only a program that hangs logs a cycle of calls. [`cycles`] generates the
+//!    programs that hang in one, and have to log it.
 //!
 //! [`order`] checks that a fair queue keeps its order through outages and the loss of its data.
 //!
@@ -108,7 +108,8 @@ fn check_programs(seeds: Range<u64>, generate: fn(u64) -> Program) -> Arc<Covera
     let _counting = coverage.install();
     let run = |seed, program: &Program| {
         let earlier = coverage.cycle_warnings();
-        let is_correct = run(seed, program)?.has_hung || coverage.cycle_warnings() == earlier;
+        let is_correct =
+            run(seed, program)?.has_reentry_timed_out || coverage.cycle_warnings() == earlier;
         is_correct.then_some(()).ok_or_else(|| Violation {
             property: Property::NoFalseDeadlock,
             detail: "a cycle of calls was logged".to_owned(),

@@ -15,7 +15,7 @@ use super::observer::{Property, Violation};
 use super::program::{Action, CLIENTS, Fault, Mode, NAMES, Program, Step, count};
 use super::world::World;
 use crate::SECOND;
-use crate::protocol::TicketId;
+use crate::protocol::volume::CoveredHold;
 use crate::uneven::Delay;
 
 /// How long a lookup takes to give way in a cycle, or to pass a load that may wait for it.
@@ -24,12 +24,15 @@ const GIVES_WAY_AFTER: Duration = Duration::from_secs(7);
 /// Each wait of the steady traffic has a bound of its own. This one catches a wait that never ends.
 const TRAFFIC_TIME: Duration = Duration::from_secs(20_000);
 
+/// Selects the tickets that have to be released.
+type IsDue = fn(lock: &str, ticket: &str) -> bool;
+
 /// What a run without a violation has shown.
 #[derive(PartialEq, Debug)]
 pub struct Report {
     fingerprint: u64,
     /// The program has hung until the deadline of a lookup that re-entered its caller's lock.
-    pub has_hung: bool,
+    pub has_reentry_timed_out: bool,
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -79,7 +82,7 @@ pub async fn run(seed: u64, program: &Program) -> Result<Report, Violation> {
     let mut observer = world.observer();
     let report = Report {
         fingerprint: observer.fingerprint(),
-        has_hung: observer.has_reentry_timed_out,
+        has_reentry_timed_out: observer.has_reentry_timed_out,
     };
     observer.violation.take().map_or(Ok(report), Err)
 }
@@ -155,13 +158,13 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
         let client = world.clients.iter().find(|client| client.id == id);
         client.is_some_and(|client| !client.state.get().is_impaired)
     };
-    let remaining_hold = |is_due: fn(&str) -> bool| {
+    let remaining_hold = |is_due: IsDue| {
         (0..CLIENTS).for_each(|client| world.drop_caches(client));
-        let locks = NAMES
-            .iter()
-            .filter_map(|name| world.nodes.iter().find_map(|it| it.inspect(name)));
-        let mut tickets = locks.flat_map(|lock| lock.holders.into_iter().chain(lock.waiters));
-        tickets.find(|ticket| is_open(&ticket.client) && is_due(&ticket.ticket))
+        NAMES.iter().find_map(|name| {
+            let lock = world.nodes.iter().find_map(|it| it.inspect(name))?;
+            let mut tickets = lock.holders.into_iter().chain(lock.waiters);
+            tickets.find(|it| is_open(&it.client) && is_due(name, &it.ticket))
+        })
     };
     // Loads and writes outlive their callers. Each has a reference to the world.
     let is_working = || Arc::strong_count(world) > 1;
@@ -170,16 +173,16 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
     world.observer().check(Property::TasksFinish, !is_working(), detail);
 
     let deadline = Instant::now() + world.lease;
-    let check_release = async |is_due: fn(&str) -> bool| {
+    let check_release = async |is_due: IsDue| {
         let time_left = deadline - Instant::now();
         let is_released = eventually(time_left, || remaining_hold(is_due).is_none()).await;
         let detail = || format!("{:?} is not released", remaining_hold(is_due));
         world.observer().check(Property::NothingIsLeft, is_released, detail);
     };
-    check_release(|ticket| !TicketId::parse(ticket).is_for_cache()).await;
+    check_release(|lock, ticket| CoveredHold::parse(lock, ticket).is_none()).await;
     // Unless a writer waits, a cache's entries are released only when the server has time.
     world.nodes.iter().for_each(|node| node.set_delay(Delay::Even));
-    check_release(|_| true).await;
+    check_release(|_, _| true).await;
 
     join_all((0..CLIENTS).map(|client| world.close(client))).await;
     let tasks = || Handle::current().metrics().num_alive_tasks();
