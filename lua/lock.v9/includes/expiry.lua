@@ -27,9 +27,11 @@ local function evict_waiters(lock, expired, request)
     elseif field.ticket:sub(-8) == ':0.grace' then
       return is_sign_of_life(caller, client_of(field.ticket), head) and 'nothing' or 'grace over'
     end
-    local is_lease_of_head = field.permits == '0' and head and head.ticket == field.ticket
-    if not (is_lease_of_head and is_fair(head.ticket)) then
+    local is_lease_of_fair_waiter = field.permits == '0' and is_fair(field.ticket)
+    if not is_lease_of_fair_waiter then
       return 'crash'
+    elseif not head or head.ticket ~= field.ticket then
+      return 'nothing' -- an eviction has left it behind, and its client may have returned since
     elseif request and request.operation == 'try' and can_grant(lock.state, request) then
       return 'crash' -- a `try` cannot wait for a grace period
     end

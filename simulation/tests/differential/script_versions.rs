@@ -103,15 +103,20 @@ fn v3_with_current_rules() -> String {
     replace_once(&v3(), anchor, &format!("and state.limit or {rule} -- that"))
 }
 
-/// Returns version 8 with the two rules that version 9 has added: a shared request that returns pauses
+/// Returns version 8 with the three rules that version 9 has added. A shared request that returns pauses
 /// the others only if the hash was lost, and its reply is still `rejoined` if it is granted at once.
+/// A fair waiter's liveness lease counts only while that waiter is the head.
 fn v8_with_current_rules() -> String {
     const ANCHOR: &str = "if may_pass_others and ";
     const RULE: &str = "(request.permits == request.limit or lock.state.token == '0') and ";
     const HANDOFF: &str = "hand_off(lock, old_head, request.token_floor, request.ticket)";
     const REPLY: &str =
         " if has_rejoined and state.holds[request.ticket] then return 'rejoined 0' end";
+    const HEAD: &str = "elseif field.permits == '0' and head and";
+    const FORMER_HEAD: &str = "elseif field.permits == '0' and is_fair(field.ticket)
+        and not (head and head.ticket == field.ticket) then ";
     let script = replace_once(&v8(), ANCHOR, &[ANCHOR, RULE].concat());
+    let script = replace_once(&script, HEAD, &[FORMER_HEAD, HEAD].concat());
     replace_once(&script, HANDOFF, &[HANDOFF, REPLY].concat())
 }
 

@@ -117,6 +117,19 @@ fn period_that_ends_while_the_lock_is_held_evicts_only_its_client() {
 }
 
 #[test]
+fn liveness_lease_of_an_evicted_head_does_not_evict_its_client_again() {
+    let mut queue = Queue::new(&["a:01", "b:02", "b:03", "a:04"], &["b"]);
+    queue.call(1000, "rejoin", "a:01");
+    queue.call(1500, "release", "holder:1");
+    assert_eq!(queue.call(3500, "rejoin", "b:02"), "granted");
+    queue.connect("a");
+    // The lease expires between the two returns.
+    assert_eq!(queue.call(5999, "rejoin", "a:04"), "rejoined");
+    assert_eq!(queue.call(6000, "rejoin", "a:01"), "rejoined");
+    assert_eq!(queue.waiters(), ["a:01", "b:03", "a:04"]);
+}
+
+#[test]
 fn head_outlasts_its_liveness_lease_by_a_grace_period() {
     for (returns_at, expected) in [(10_999, "granted"), (11_000, "rejoined")] {
         let mut queue = Queue::new(&["a:01", "b:02"], &["a", "b"]);

@@ -540,3 +540,13 @@ fn flush_during_a_joint_handoff_keeps_the_order_of_the_other_jobs() {
         Ok(())
     );
 }
+
+/// The liveness lease of its evicted head expires when three of the runner's five jobs have returned.
+#[test]
+fn returning_runner_is_not_evicted_again() {
+    let tally = &mut Tally::default();
+    assert_eq!(
+        run(17522330850340, Fault::Absence, Rechecks::Regular, tally),
+        Ok(())
+    );
+}
