@@ -12,6 +12,7 @@
       number of crashed clients cost one period. While all permits are held, those waiters delay nobody
       and stay: they may be thousands that are still reconnecting, whose rejoins would overload the server.
     * Neither field counts if the request that finds it expired is a sign of life from its client.
+      Nor does the liveness lease of a fair waiter that is no longer the head.
 ]]
 
 -- `expired` lists the fields that a scan has deleted. `request` is the acquire that needed it, if any.

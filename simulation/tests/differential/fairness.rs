@@ -64,6 +64,7 @@ fn histories_reach_each_rule_of_eviction() {
             "request.operation == 'try' and can_grant",
             "false and can_grant",
         ),
+        ("'nothing' -- an eviction", "'crash' --"),
         ("head.ticket == caller and 'nothing'", "false"),
         ("head) and 'nothing' or", "head) and 'grace over' or"),
         ("found['grace over'] and", "false and"),

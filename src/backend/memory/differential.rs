@@ -170,6 +170,29 @@ async fn returning_job_pauses_a_pool_only_if_nothing_is_stored() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[ignore = "needs Redis"]
+async fn heartbeat_of_an_evicted_head_does_not_evict_its_client_again() {
+    let mut harness = Harness::new();
+    let mut requests = ["0:1", "2:02", "1:03", "1:04", "2:05"].map(single_permit);
+    for request in &mut requests {
+        harness.call(Acquire, request).await;
+        request.may_rejoin = true;
+    }
+    let [holder, head, next, _, last] = &requests;
+    for (pause, operation, request, expected) in [
+        (0, Acquire, head, "queued 0"),
+        (0, Release, holder, "done"),
+        (2000, Acquire, next, "granted 1 1"),
+        (2999, Acquire, last, "rejoined 1"),
+        (1, Acquire, head, "rejoined 0"),
+        (0, Acquire, last, "queued 2"),
+    ] {
+        advance(Duration::from_millis(pause)).await;
+        assert_eq!(harness.call(operation, request).await, expected);
+    }
+}
+
 fn seed() -> u64 {
     let seed = std::env::var("LOCKWRIGHT_SEED").map_or(0, |seed| seed.parse().unwrap());
     println!("LOCKWRIGHT_SEED={seed}");

@@ -79,9 +79,12 @@ impl LockState {
 
     fn verdict_on_hold(&self, hold: &Hold, caller: Option<&Entry>, rule: LateHead) -> Verdict {
         let has_ticket = |entry: &Entry| entry.ticket() == hold.entry.ticket();
-        let is_heartbeat_of_head =
-            hold.is_heartbeat() && self.queue.front().is_some_and(has_ticket);
-        if !(is_heartbeat_of_head && hold.entry.is_fair()) || rule == LateHead::IsEvicted {
+        if !(hold.is_heartbeat() && hold.entry.is_fair()) {
+            Verdict::Crash
+        } else if !self.queue.front().is_some_and(has_ticket) {
+            // An eviction has left it behind, and its client may have returned since.
+            Verdict::Nothing
+        } else if rule == LateHead::IsEvicted {
             Verdict::Crash
         } else if caller.is_some_and(has_ticket) {
             Verdict::Nothing
