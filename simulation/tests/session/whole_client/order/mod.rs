@@ -124,6 +124,8 @@ const FAULTS: [Fault; 6] = [
 struct Job {
     runner: usize,
     started: Option<Instant>,
+    /// From the grant until the start.
+    handoff: Duration,
     length: Duration,
 }
 
@@ -154,10 +156,10 @@ struct Aftermath {
 }
 
 impl Aftermath {
-    /// Returns whether a later job that starts at `start` may pass `job`.
-    fn excuses(&self, job: &Job, start: Instant) -> bool {
-        (self.excused.contains(&job.runner) && start < self.excused_until)
-            || self.evicted_at.get(&job.runner).is_some_and(|&at| start >= at)
+    /// Returns whether a later job whose turn comes at `turn` may pass `job`.
+    fn excuses(&self, job: &Job, turn: Instant) -> bool {
+        (self.excused.contains(&job.runner) && turn < self.excused_until)
+            || self.evicted_at.get(&job.runner).is_some_and(|&at| turn >= at)
     }
 }
 
@@ -227,10 +229,16 @@ impl Site {
         jobs.lock().unwrap().push(Job {
             runner,
             started: None,
+            handoff: Duration::ZERO,
             length,
         });
+        let node = self.node.clone();
         self.tasks.push(tokio::spawn(async move {
-            let _guard = lock.await?;
+            let guard = lock.await?;
+            // A token is the server's time at the grant, or slightly more.
+            let age = node.server().db.now_us - guard.token();
+            jobs.lock().unwrap()[index].handoff =
+                Duration::from_micros(age.try_into().unwrap_or(0));
             jobs.lock().unwrap()[index].started = Some(Instant::now());
             sleep(length).await;
             Ok(())
@@ -388,9 +396,13 @@ impl Site {
                 _ if aftermath.retries.contains(&start) => RETRY_DELAY + self.handoff_time(),
                 _ => self.handoff_time(),
             };
+            // Until it polls, a job does not know that it has passed a runner that was away.
+            let turn = match self.rechecks {
+                Rechecks::Regular | Rechecks::Relaxed => start,
+                Rechecks::Polling => start - job.handoff.min(self.handoff_time()),
+            };
             let is_passed = |older: &Job| {
-                older.started.is_none_or(|it| it > start + slack)
-                    && !aftermath.excuses(older, start)
+                older.started.is_none_or(|it| it > start + slack) && !aftermath.excuses(older, turn)
             };
             if let Some(older) = jobs[..later].iter().position(is_passed) {
                 return Err(format!("job {later} has passed job {older}"));
@@ -549,4 +561,13 @@ fn returning_runner_is_not_evicted_again() {
         run(17522330850340, Fault::Absence, Rechecks::Regular, tally),
         Ok(())
     );
+}
+
+/// A job is granted just before an evicted runner repeats its requests, and polls about 200 ms later.
+#[test]
+fn job_that_is_granted_before_a_rejoin_may_start_after_it() {
+    let tally = &mut Tally::default();
+    for seed in [7678012117978, 7678012118284] {
+        assert_eq!(run(seed, Fault::Absence, Rechecks::Polling, tally), Ok(()));
+    }
 }
