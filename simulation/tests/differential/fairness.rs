@@ -64,7 +64,10 @@ fn histories_reach_each_rule_of_eviction() {
             "request.operation == 'try' and can_grant",
             "false and can_grant",
         ),
-        ("'nothing' -- an eviction", "'crash' --"),
+        (
+            "head.ticket ~= field.ticket then",
+            "head.ticket ~= field.ticket then do return 'crash' end",
+        ),
         ("head.ticket == caller and 'nothing'", "false"),
         ("head) and 'nothing' or", "head) and 'grace over' or"),
         ("found['grace over'] and", "false and"),
