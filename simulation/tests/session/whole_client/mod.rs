@@ -153,18 +153,27 @@ fn programs_are_safe_and_make_progress() {
 }
 
 /// These have no steady traffic, whose bounds assume that caches keep their values.
+fn generate_ported(seed: u64) -> Program {
+    fastrand::seed(seed);
+    let mut program = generator::generate();
+    if one_in(3) {
+        generator::refresh(&mut program);
+    }
+    program.shards = pick(&[1, 1, 2]);
+    generator::port(&mut program);
+    program
+}
+
 #[test]
 fn ported_programs_are_safe_and_free_idle_entries() {
-    check_programs(seeds(300), |seed| {
-        fastrand::seed(seed);
-        let mut program = generator::generate();
-        if one_in(3) {
-            generator::refresh(&mut program);
-        }
-        program.shards = pick(&[1, 1, 2]);
-        generator::port(&mut program);
-        program
-    });
+    check_programs(seeds(300), generate_ported);
+}
+
+/// A load outlives every task of the program, replaces its cache, and fills the new one.
+#[test]
+fn cache_that_a_late_load_creates_frees_its_idle_entries() {
+    let seed = 4244661893200;
+    run(seed, &generate_ported(seed)).unwrap();
 }
 
 /// Other applications never let the server rest, so the releases of 60 entries outlast a lease.

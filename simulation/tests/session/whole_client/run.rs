@@ -140,11 +140,11 @@ fn set_max_idle(world: &World, limit: Duration) {
 }
 
 async fn check_that_idle_entries_expire(world: &Arc<World>, limit: Duration, bound: Duration) {
-    // The program may have replaced some caches, and its loads may still be running.
-    set_max_idle(world, limit);
     let has_ended = eventually(bound, || Arc::strong_count(world) == 1).await;
     let detail = || "a load or write never ends".to_owned();
     world.observer().check(Property::TasksFinish, has_ended, detail);
+    // Until its last load has ended, the program can replace a cache with one that has no limit.
+    set_max_idle(world, limit);
     sleep(limit + limit / 2 + SECOND).await;
     for client in world.clients.iter().filter(|it| it.state.get().close_called_at.is_none()) {
         let count = client.caches.lock().unwrap().keyed.entry_count();
