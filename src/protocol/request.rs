@@ -47,6 +47,11 @@ impl Kind {
         matches!(self, Self::Read | Self::Write)
     }
 
+    /// Returns whether this is an exclusive, fair or write lock.
+    pub fn is_exclusive(self) -> bool {
+        matches!(self, Self::Write | Self::Exclusive | Self::Fair)
+    }
+
     pub fn is_semaphore(self) -> bool {
         matches!(self, Self::Semaphore { .. })
     }

@@ -137,6 +137,20 @@ pub fn invalidation_not_repeated(lock: &str) {
     );
 }
 
+pub fn invalidation_given_up(lock: &str, count: usize, failure: &impl Display) {
+    warn!(
+        lock,
+        count,
+        %failure,
+        "gave up an invalidation of a transaction, so caches may be stale (write the key again, or \
+         clear the cache everywhere)"
+    );
+}
+
+pub fn commit_unreported(lock: &str, failure: &impl Display) {
+    warn!(lock, %failure, "a commit has failed or is unknown, and its caller has gone");
+}
+
 pub fn lookup_gave_way(lock: &str, held: &str) {
     warn!(
         target: "lockwright::local",

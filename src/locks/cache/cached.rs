@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::core::{Core, Locks};
 use super::error::LoadError;
 use super::options::Options;
-use crate::engine::LockEntry;
+use crate::engine::{CallStack, LockEntry};
 use crate::error::LockError;
 use crate::locks::lock::Lock;
 use crate::protocol::Kind;
@@ -85,13 +85,13 @@ impl<T> Cached<T> {
     }
 
     /// Returns the write lock. Change the data that the load reads within
-    /// [`call_to_completion`](Lock::call_to_completion) on this lock.
+    /// [`transaction`](Lock::transaction) or [`call_to_completion`](Lock::call_to_completion) on this lock.
     ///
     /// Every process drops the value before the work starts, and lookups wait until it has ended. This
     /// is [`RwLock::write`](crate::RwLock::write) with this handle's [`lease`](Self::lease).
     ///
-    /// The call can return [`LockError::Interrupted`] although the change is committed, so check the
-    /// data before repeating it.
+    /// `call_to_completion` can return [`LockError::Interrupted`] although the change is committed, so
+    /// check the data before repeating it.
     pub fn write(&self) -> Lock {
         self.options.apply(Lock::new(Kind::Write, [self.core.locks.entry(KEY)]))
     }
@@ -163,6 +163,7 @@ impl<T> Cached<T> {
         let read = self.read();
         // Without a pause, a loop that reads through would spin.
         let is_bypassed = read.may_reenter()
+            || CallStack::is_in_transaction()
             || (self.options.read_through_after.is_some()
                 && !read.session().backend.accepts_requests_for(self.core.locks.name()));
         if is_bypassed {

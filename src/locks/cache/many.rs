@@ -209,7 +209,7 @@ fn in_order<T>(keys: &[String], found: impl IntoIterator<Item = (String, T)>) ->
 }
 
 fn role<T>(miss: &mut Miss<T>, limits: &LookupLimits) -> Role<T> {
-    if miss.read.may_reenter() {
+    if miss.read.may_reenter() || miss.bypasses_lock() {
         return Role::Unshared;
     }
     // The key's own round reports that the backend has no caches.
@@ -246,6 +246,7 @@ async fn attempt<T>(
         Role::Served(value) => return Attempt::Found(value.clone()),
         // A re-entry needs no backend, and must not read past a sibling's write.
         _ if reads_through && !miss.read.is_reentry() => return Attempt::Load(None),
+        Role::Unshared if miss.bypasses_lock() => return Attempt::Load(None),
         Role::Follower => return Attempt::Busy,
         Role::Leader(leader) => Some(leader),
         Role::Unshared => None,

@@ -108,6 +108,9 @@ impl<'a, T> Miss<'a, T> {
         limits: &mut LookupLimits,
         own_error: OwnError<E>,
     ) -> Result<Next<T, E>, LockError> {
+        if self.bypasses_lock() {
+            return Ok(Next::Load(self.load_key(None, None)));
+        }
         // A caller that holds the lock may be halfway through a write, and must not wait for
         // another caller's load, which in turn waits for the lock.
         if self.read.may_reenter() {
@@ -131,6 +134,14 @@ impl<'a, T> Miss<'a, T> {
                 Step::StartOver => limits.start_over(),
             }
         }
+    }
+
+    /// Returns whether the caller loads alone, and without the read lock.
+    ///
+    /// Within a transaction, a load can see changes that are then rolled back, so its value must not be
+    /// kept. Waiting for the lock could deadlock with a writer that needs the transaction's rows.
+    pub fn bypasses_lock(&self) -> bool {
+        CallStack::is_in_transaction() && !self.read.is_reentry()
     }
 
     pub fn join(&self, limits: &LookupLimits) -> Participant<T> {

@@ -106,6 +106,10 @@ impl<T: Send + Sync + 'static> Core<T> {
         E: Send + 'static,
         Fut: Future<Output = Result<Values<T>, E>> + Send + 'static,
     {
+        // The function could see changes that are then rolled back.
+        if CallStack::is_in_transaction() {
+            return;
+        }
         let Some(refresh) = Refresh::claim(self, options, keys) else {
             return;
         };

@@ -34,7 +34,7 @@ pub struct Unreachable;
 
 /// Returns whether this lock is confirmed after the work. Permits and read locks are not.
 pub fn is_exclusive(view: &GuardView) -> bool {
-    matches!(view.kind, Kind::Write | Kind::Exclusive | Kind::Fair)
+    view.kind.is_exclusive()
 }
 
 /// Completes when each exclusive hold is confirmed or lost. [`Guard::is_held`] then tells which.

@@ -32,14 +32,18 @@ pub fn invalidate(guard: &Guard, enclosing: &[GuardView], delays_close: Uncancel
     guard.session().tasks.spawn(relocks.map(|_| drop((call, delays_close))));
 }
 
-async fn relock(lock: Lock, enclosing: Option<GuardView>) {
+/// Acquires and drops `lock` as soon as the backend allows, unless `enclosing` has had it throughout.
+pub async fn relock(lock: Lock, enclosing: Option<GuardView>) -> Result<(), LockError> {
     if let Some(view) = enclosing {
         confirm(lock.session(), &view).await;
         if view.is_held() {
-            return;
+            return Ok(());
         }
     }
-    while let Err(LockError::Unavailable(_)) = lock.lock().await {
-        sleep(RETRY_INTERVAL).await;
+    loop {
+        match lock.lock().await {
+            Err(LockError::Unavailable(_)) => sleep(RETRY_INTERVAL).await,
+            result => return result.map(drop),
+        }
     }
 }
