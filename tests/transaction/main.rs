@@ -1,0 +1,28 @@
+//! `Lock::transaction` on real servers. Start at [`fixture`], whose audit compares a call's result with
+//! the database.
+//!
+//! With both series of sqlx enabled, this runs on 0.8. `scripts/nightly sqlx` runs it on 0.9.
+#![cfg(any(feature = "sqlx-postgres-0_8", feature = "sqlx-postgres-0_9"))]
+
+#[cfg(feature = "sqlx-postgres-0_8")]
+extern crate sqlx_0_8 as sqlx;
+#[cfg(not(feature = "sqlx-postgres-0_8"))]
+extern crate sqlx_0_9 as sqlx;
+
+mod backends;
+mod cancellation;
+mod commit;
+mod crashes;
+mod fence;
+mod fixture;
+mod invalidation;
+mod limits;
+mod line;
+mod lookups;
+mod nesting;
+mod settings;
+mod shapes;
+mod soak;
+#[path = "../support/mod.rs"]
+mod support;
+mod work;
