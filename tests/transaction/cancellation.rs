@@ -1,6 +1,7 @@
 //! The caller hangs up or is no longer polled, or the client closes.
 
 use std::future::{pending, poll_fn, ready};
+use std::pin::pin;
 use std::task::Poll;
 
 use anyhow::Result;
@@ -168,12 +169,14 @@ async fn close_waits_for_a_commit() -> Result<()> {
         result = world.a.write(1) => panic!("the commit was not blocked: {result:?}"),
         () = world.until_commit_is_blocked() => {}
     }
-    let close = world.a.client.close();
-    let unblock = async {
-        assert!(world.b.cache.write(&0).try_lock_for(SECOND).await?.is_none());
-        anyhow::Ok(blocker.rollback().await?)
-    };
-    tokio::join!(close, unblock).1?;
+    let mut close = pin!(world.a.client.close());
+    tokio::select! {
+        biased;
+        () = &mut close => panic!("close has not waited"),
+        attempt = world.b.cache.write(&0).try_lock_for(SECOND) => assert!(attempt?.is_none()),
+    }
+    drop(blocker);
+    close.await;
     world.audit(1, Claim::Committed).await
 }
 

@@ -3,6 +3,7 @@
 use std::future::ready;
 
 use anyhow::Result;
+use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 
 use crate::fixture::{Claim, Host, SECOND, World, assert_rolled_back, connect, sql, until};
@@ -55,7 +56,7 @@ async fn lost_request_is_a_rollback() -> Result<()> {
     let world = World::new().await?;
     world.line.break_next_commit(Fault::SilentBefore);
     let result = world.a.with_limit(8 * SECOND).write(1).await;
-    assert!(assert_rolled_back(&result, "did not reach the database").is_retryable());
+    assert!(assert_rolled_back(&result, "has not taken effect").is_retryable());
     world.expect(Claim::NotCommitted, &result).await
 }
 
@@ -72,6 +73,28 @@ async fn slow_commit_is_awaited_under_the_lock() -> Result<()> {
     assert!(world.b.cache.write(&0).try_lock().await?.is_none());
     drop(blocker);
     world.expect(Claim::Committed, &write.await?).await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn slow_rejection_keeps_its_error() -> Result<()> {
+    let world = World::new().await?;
+    // The unique constraint waits for this transaction, which then commits the same row.
+    let mut rival = world.admin.begin().await?;
+    sql(&mut *rival, "INSERT INTO ledger VALUES (7)").await?;
+    let last = "SET LOCAL lock_timeout = 0; INSERT INTO ledger VALUES (7)";
+    let write = tokio::spawn(world.a.with_limit(8 * SECOND).write_with(1, ready(Ok(())), last));
+    eventually("a query for the outcome", || {
+        world.line.outcome_queries() > 1
+    })
+    .await;
+    // Otherwise a query could overtake the reply.
+    let others = try_join_all((0..3).map(|_| world.a.pool.acquire())).await?;
+    rival.commit().await?;
+    let error = write.await?.unwrap_err().downcast::<sqlx::Error>()?;
+    assert!(error.as_database_error().unwrap().is_unique_violation());
+    drop(others);
+    Ok(())
 }
 
 #[tokio::test]

@@ -5,10 +5,10 @@ use std::future::ready;
 use anyhow::Result;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lockwright::{Client, LockError};
+use lockwright::{CallPath, Client, LockError, Owner};
 use sqlx::PgTransaction;
 
-use crate::fixture::{Claim, Host, Paused, SECOND, World, increment, until};
+use crate::fixture::{Claim, Host, Paused, SECOND, World, increment, until, version};
 use crate::support::logs;
 use crate::support::time::{eventually, with_timeout};
 
@@ -115,19 +115,16 @@ async fn key_that_close_gives_up_is_logged() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn distinct_keys_are_invalidated_once_and_by_one_task() -> Result<()> {
+async fn distinct_keys_are_invalidated_once() -> Result<()> {
     let world = world_in_memory("distinct").await?;
     for id in 0..16 {
         world.b.cached(id).await?;
     }
-    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let _logs = logs::collect();
     let write = world.a.client.lock("a").transaction(&world.a.fenced(), async |_| {
-        let before = tasks();
         for id in 0..1000 {
             world.a.cache.invalidate_everywhere(&(id % 10)).await?;
         }
-        assert!(tasks() <= before);
         anyhow::Ok(())
     });
     write.await?;
@@ -161,6 +158,9 @@ async fn outage_accumulates_a_bounded_number_of_keys() -> Result<()> {
         "{error}"
     );
 
+    let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    assert!(tasks < 1000, "{tasks} tasks for one transaction's keys");
+
     let collecting = logs::collect();
     let error = invalidate(-1..0).await.unwrap_err().downcast()?;
     assert!(matches!(error, LockError::Unavailable(_)), "{error}");
@@ -186,6 +186,48 @@ async fn key_that_the_caller_has_locked_is_not_awaited() -> Result<()> {
     });
     let result = with_timeout("the write", cache.write(&0).call(|_| write)).await;
     world.expect(Claim::Committed, &result).await
+}
+
+/// Within the work, the owner could upgrade, but would release the write lock before the commit.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn key_that_the_caller_reads_is_invalidated_after_that_hold() -> Result<()> {
+    let world = World::new().await?;
+    let read = world.a.client.rw_lock("account:0").read().call(async |_| {
+        let (blocker, write) = (
+            world.block_commit(1).await?,
+            write_as_job(&world.a, ready(Ok(()))),
+        );
+        let reload = async {
+            world.until_commit_is_blocked().await;
+            CallPath::empty().scope(world.b.cached(0)).await?;
+            Ok(blocker.rollback().await?)
+        };
+        tokio::try_join!(write, reload)
+    });
+    with_timeout("the write", Owner::new().scope(read)).await?;
+    until("the invalidation", async || {
+        world.b.cached(0).await.unwrap() == 1
+    })
+    .await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn work_misses_a_key_that_it_has_invalidated() -> Result<()> {
+    let world = World::new().await?;
+    let cache = &world.a.cache;
+    assert_eq!(world.a.cached(0).await?, 0);
+    let write = world.a.client.lock("a").transaction(&world.a.fenced(), async |tx| {
+        increment(tx, 1, ready(Ok(()))).await?;
+        cache.invalidate_everywhere(&0).await?;
+        assert_eq!(CallPath::empty().scope(world.a.cached(0)).await?, 0);
+        assert_eq!(cache.get_if_cached(&0), None);
+        cache.get(&0, version(&mut **tx, 0)).await
+    });
+    assert_eq!(*write.await?, 1);
+    Ok(())
 }
 
 #[tokio::test]

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use futures_util::FutureExt;
-use lockwright::{CallPath, Lock, LockError, Owner};
+use lockwright::{CallPath, Lock, Owner};
 
-use crate::fixture::{World, assert_refused, lock_error};
+use crate::fixture::{World, assert_refused};
 use crate::support::time::with_timeout;
 
 async fn enter(lock: Lock) -> Result<()> {
@@ -45,7 +45,7 @@ async fn new_exclusive_lock_is_refused_with_its_remedy() -> Result<()> {
     let (client, cache) = (&world.a.client, &world.a.cache);
     let _busy = world.b.client.lock("b").await?;
     let write = cache.write(&0).transaction(&world.a.fenced(), async |_| {
-        let remedy = "(combine it with the transaction's lock through Lock::all";
+        let remedy = "through Lock::all or an enclosing Lock::call";
         for lock in [
             client.lock("b"),
             client.fair_lock("c"),
@@ -124,19 +124,26 @@ async fn transaction_within_a_load_refuses_new_locks() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn reader_cannot_write_its_key_within_the_work() -> Result<()> {
+async fn load_is_refused_a_write_lock() -> Result<()> {
+    let world = World::new().await?;
+    let cache = &world.a.cache;
+    let write = world.a.client.lock("a").transaction(&world.a.fenced(), async |_| {
+        cache.get(&0, enter(cache.write(&0)).map(|it| it.map(|()| 0))).await
+    });
+    assert_refused(&write.await, "would be released");
+    Ok(())
+}
+
+/// Outside a transaction, an owner can upgrade its read lock.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn reader_cannot_upgrade_within_the_work() -> Result<()> {
     let world = World::new().await?;
     let (client, cache) = (&world.a.client, &world.a.cache);
-    let write = client.lock("a").transaction(&world.a.fenced(), async |_| {
-        assert_eq!(
-            *lock_error(&enter(cache.write(&0)).await),
-            LockError::Deadlock
-        );
-        assert_eq!(
-            cache.invalidate_everywhere(&0).await,
-            Err(LockError::Deadlock)
-        );
-        Ok(())
-    });
-    client.rw_lock("account:0").read().call(|_| write).await
+    let write = client
+        .lock("a")
+        .transaction(&world.a.fenced(), async |_| enter(cache.write(&0)).await);
+    let result = Owner::new().scope(client.rw_lock("account:0").read().call(|_| write)).await;
+    assert_refused(&result, "would be released");
+    Ok(())
 }

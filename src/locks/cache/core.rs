@@ -15,9 +15,10 @@ use super::refresh::Refreshes;
 use super::store::{Entry, Store};
 use super::weigher::Weigher;
 use crate::engine::{
-    EndedEntries, Generations, LockEntry, LockTable, Session, Ticket, Validity, Volumes,
+    CallStack, EndedEntries, Generations, LockEntry, LockTable, Session, Ticket, Validity, Volumes,
     renew_entries,
 };
+use crate::locks::transaction;
 use crate::owner::Owner;
 use crate::sync::atomic::AtomicBool;
 
@@ -296,6 +297,9 @@ impl<T> Core<T> {
         // The current owner may be halfway through a write, even in another client, and must then
         // see its own changes.
         if Owner::current().is_some() {
+            return None;
+        }
+        if CallStack::is_in_transaction() && transaction::is_invalidated(&self.locks.entry(key)) {
             return None;
         }
         let hit = self.store.find(key, |entry| {
