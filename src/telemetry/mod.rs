@@ -147,6 +147,15 @@ pub fn invalidation_given_up(lock: &str, count: usize, failure: &impl Display) {
     );
 }
 
+pub fn invalidations_outlast_transaction(lock: &str, count: usize) {
+    warn!(
+        lock,
+        count,
+        "a transaction returns before its invalidations, which make no progress; caches are stale \
+         until they finish"
+    );
+}
+
 pub fn commit_unreported(lock: &str, failure: &impl Display) {
     warn!(lock, %failure, "a commit has failed or is unknown, and its caller has gone");
 }

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockwright::{CallPath, Client, LockError, Owner};
 use sqlx::PgTransaction;
+use tokio::time::timeout;
 
 use crate::fixture::{Claim, Host, Paused, SECOND, World, increment, until, version};
 use crate::support::logs;
@@ -80,9 +81,15 @@ async fn key_is_invalidated_after_a_hang_up_and_before_close_returns() -> Result
 async fn key_is_invalidated_after_an_outage() -> Result<()> {
     let world = world_in_memory("outage").await?;
     assert_eq!(world.b.cached(0).await?, 0);
+    let _logs = logs::collect();
     let write = Paused::start(|pause| write_as_job(&world.a.with_limit(8 * SECOND), pause)).await;
     world.a.client.faults()?.start_outage();
     write.finish().await?;
+    assert!(
+        logs::thread_lines()
+            .iter()
+            .any(|it| it.contains("returns before its invalidations"))
+    );
     assert_eq!(world.b.cached(0).await?, 0);
     world.a.client.faults()?.end_outage();
     until("the invalidation", async || {
@@ -90,6 +97,41 @@ async fn key_is_invalidated_after_an_outage() -> Result<()> {
     })
     .await;
     Ok(())
+}
+
+/// Thousands of keys can take longer than the time limit on a healthy server.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn ok_waits_while_invalidations_make_progress() -> Result<()> {
+    let world = World::new().await?;
+    let (first, second) = (
+        world.b.cache.write(&1).await?,
+        world.b.cache.write(&2).await?,
+    );
+    let (cache, pool) = (
+        world.a.cache.clone(),
+        world.a.with_limit(8 * SECOND).fenced(),
+    );
+    let mut write = tokio::spawn(
+        world.a.client.lock("a").transaction(&pool, async move |tx| {
+            cache.invalidate_everywhere(&1).await?;
+            cache.invalidate_everywhere(&2).await?;
+            increment(tx, 1, ready(Ok(()))).await
+        }),
+    );
+    let is_released = async || world.b.client.inspect("a").await.unwrap().is_empty();
+    until("the commit", async || {
+        world.has_committed(1).await.unwrap() && is_released().await
+    })
+    .await;
+    assert!(timeout(SECOND, &mut write).await.is_err());
+    drop(first);
+    assert!(
+        timeout(8 * SECOND, &mut write).await.is_err(),
+        "it has returned at the time limit"
+    );
+    drop(second);
+    write.await?
 }
 
 #[tokio::test]

@@ -12,12 +12,9 @@
 //! | Waits for the invalidations, and returns | |
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::Instrument;
 
 use super::fence::Fence;
@@ -27,9 +24,8 @@ use super::steps::{Failure, Open, Steps};
 use super::table::Table;
 use crate::engine::{CallKind, CallStack, LockEntry};
 use crate::error::{CommitDoubt, LockError};
-use crate::locks::{CallPath, Guard, Lock, to_completion};
+use crate::locks::{Guard, to_completion};
 use crate::protocol::Kind;
-use crate::runtime::join_all;
 use crate::telemetry;
 
 /// The outcome of a commit, on its way to the caller. A failure is logged if the caller never takes it.
@@ -56,7 +52,7 @@ where
     let deadline = Instant::now() + steps.time_limit;
     let (written, span) = (write_locks(&guard), guard.span.span());
     let invalidations = Arc::new(Invalidations::new(written.clone()));
-    let invalidated = invalidations.finished();
+    let unfinished = invalidations.unfinished.clone();
     // The database decides the result, so only a cache's writer waits for the end of an outage.
     guard.fails_fast = true;
 
@@ -105,8 +101,11 @@ where
         Ok(None) => return Err(steps.overdue().into()),
         Err(_) => return Err(steps.commit_unknown(CommitDoubt::Shutdown).into()),
     }
+    // A caller that gets `Ok` may read at once.
     let lost = if was_lost { written } else { Vec::new() };
-    await_caches(lost, invalidated.boxed(), steps.time_limit).await;
+    if let count @ 1.. = unfinished.wait(lost, steps.time_limit).await {
+        telemetry::invalidations_outlast_transaction(&steps.lock, count);
+    }
     Ok(output)
 }
 
@@ -134,21 +133,6 @@ fn write_locks(guard: &Guard) -> Vec<Arc<LockEntry>> {
     let names = guard.status().views().iter().zip(&guard.entries);
     let written = names.filter(|(view, _)| view.kind == Kind::Write);
     written.map(|(_, entry)| entry.clone()).collect()
-}
-
-/// A caller that gets `Ok` may read at once, so it waits for what continues in the background: the
-/// deferred invalidations, and those that follow the loss of a write lock.
-fn await_caches(
-    lost: Vec<Arc<LockEntry>>,
-    deferred: BoxFuture<'static, ()>,
-    limit: Duration,
-) -> BoxFuture<'static, ()> {
-    let locks = lost.into_iter().map(|entry| Lock::new(Kind::Write, [entry]));
-    // An enclosing call that still holds a name has kept the caches out.
-    let locks = locks.filter(|lock| !lock.is_held_by_caller());
-    let relocks = join_all(Vec::from_iter(locks.map(|lock| lock.lock().map(drop))));
-    let both = join(CallPath::empty().scope(relocks), deferred);
-    timeout(limit, both).map(drop).boxed()
 }
 
 impl<D: Driver> Report<D> {
