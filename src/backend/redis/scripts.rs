@@ -148,6 +148,9 @@ mod tests {
         79cd2fe7d17c04c23acc5d61d279d06cafef910d lock.v8
         eaf623721d5e4da9861ca61f24c3674a843ec22a lock.v8+cluster
         b5b1b52e0a37bba78bb79da4c241f6d272149e30 lock.v8+polling
+        ff972ba166a2ad5062a9b8937c3cfb4a18849990 lock.v9
+        99be273068668455b0d1f860b8b2fea571590151 lock.v9+cluster
+        59f40fb1d0a5c55286fd824e18455a2af0d9b760 lock.v9+polling
     ";
 
     /// Prints the line for [`RELEASED`] if this version has none yet.
