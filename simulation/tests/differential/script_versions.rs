@@ -43,6 +43,10 @@ fn joined(release: &str) -> String {
     parts.map(|part| released_file(&format!("{release}/{part}"))).collect()
 }
 
+fn v2() -> String {
+    joined("0.1.0")
+}
+
 fn v3() -> String {
     joined("0.1.1")
 }
@@ -67,6 +71,10 @@ fn v8() -> String {
     joined("0.1.9")
 }
 
+fn v9() -> String {
+    output_of_join("target/releases/0.1.10")
+}
+
 /// Returns version 1 with the three rules that later versions have added.
 fn v1_with_current_rules() -> String {
     let script = with_exclusive_reentry(&with_early_liveness_lease(&v1()));
@@ -87,7 +95,7 @@ fn v2_with_current_rules() -> String {
         end
     ";
     const ANCHOR: &str = "return (permits_fit and limits_agree) or is_sole_owner";
-    let script = replace_once(&joined("0.1.0"), ANCHOR, &[RULE, ANCHOR].concat());
+    let script = replace_once(&v2(), ANCHOR, &[RULE, ANCHOR].concat());
     let rule = smallest_limit("state.holder_count > 1", "state.limit", "hold.limit");
     replace_once(
         &script,
@@ -206,33 +214,37 @@ fn version_7_is_interchangeable() {
 #[test]
 #[ignore = "needs the git history"]
 fn version_8_is_interchangeable() {
-    assert_interchangeable(&v8(), LATEST_HISTORIES);
+    assert_interchangeable(&v8(), OLDER_HISTORIES);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_9_is_interchangeable() {
+    assert_interchangeable(&v9(), LATEST_HISTORIES);
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn version_8_is_interchangeable_with_fair_tickets() {
-    let (released, mut coverage) = (v8_with_current_rules(), Coverage::default());
-    for seed in seeds(LATEST_HISTORIES) {
-        let calls = Fairness::Mostly.apply(seed, workload::with_receipts(seed));
-        compare(&released, &calls, &mut coverage);
-    }
-    coverage.assert_complete(Fairness::Mostly);
+    assert_interchangeable_with_fair_tickets(&v8_with_current_rules());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn version_9_is_interchangeable_with_fair_tickets() {
+    assert_interchangeable_with_fair_tickets(&v9());
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn batch_of_fair_tickets_matches_separate_calls_of_version_8() {
-    for seed in seeds(3) {
-        let mut calls = batches::requests(seed);
-        workload::add_transfers_and_resizes(seed, &mut calls);
-        batches::compare(
-            seed,
-            &mut Fairness::Mostly.apply(seed, calls),
-            LOCK_SCRIPT,
-            &v8_with_current_rules(),
-        );
-    }
+    assert_fair_batch_matches_separate_calls(&v8_with_current_rules());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn batch_of_fair_tickets_matches_separate_calls_of_version_9() {
+    assert_fair_batch_matches_separate_calls(&v9());
 }
 
 #[test]
@@ -255,7 +267,7 @@ fn finish_changes_a_lock_as_a_plain_release_of_version_6_does() {
 #[test]
 #[ignore = "needs the git history"]
 fn versions_share_the_summary_of_readers() {
-    for released in [v4(), v5(), v6(), v7(), v8()] {
+    for released in [v4(), v5(), v6(), v7(), v8(), v9()] {
         for seed in seeds(2) {
             readers::compare_with_scanning(seed, &[LOCK_SCRIPT, LOCK_SCRIPT, &released]);
         }
@@ -265,8 +277,8 @@ fn versions_share_the_summary_of_readers() {
 #[test]
 #[ignore = "needs the git history"]
 fn writers_of_every_version_repeat_wanted_and_sweep() {
-    for released in [v1(), joined("0.1.0"), v3(), v4(), v5(), v6(), v7(), v8()] {
-        crowds::check_writer_among_old_readers(&released);
+    for released in [v1, v2, v3, v4, v5, v6, v7, v8, v9] {
+        crowds::check_writer_among_old_readers(&released());
     }
 }
 
@@ -322,6 +334,12 @@ fn version_8_transfers_and_resizes_alike() {
 
 #[test]
 #[ignore = "needs the git history"]
+fn version_9_transfers_and_resizes_alike() {
+    assert_transfers_and_resizes_alike(&v9());
+}
+
+#[test]
+#[ignore = "needs the git history"]
 #[should_panic(expected = "attempt to get length")]
 fn detects_that_version_4_needs_the_time_as_strings() {
     reply_types::compare_time_replies(0, &v4());
@@ -363,6 +381,24 @@ fn assert_interchangeable(released_script: &str, histories: u64) {
         compare(released_script, &workload::generate(seed), &mut coverage);
     }
     coverage.assert_complete(Fairness::None);
+}
+
+fn assert_interchangeable_with_fair_tickets(released_script: &str) {
+    let mut coverage = Coverage::default();
+    for seed in seeds(LATEST_HISTORIES) {
+        let calls = Fairness::Mostly.apply(seed, workload::with_receipts(seed));
+        compare(released_script, &calls, &mut coverage);
+    }
+    coverage.assert_complete(Fairness::Mostly);
+}
+
+fn assert_fair_batch_matches_separate_calls(released_script: &str) {
+    for seed in seeds(3) {
+        let mut calls = batches::requests(seed);
+        workload::add_transfers_and_resizes(seed, &mut calls);
+        let mut calls = Fairness::Mostly.apply(seed, calls);
+        batches::compare(seed, &mut calls, LOCK_SCRIPT, released_script);
+    }
 }
 
 /// Compares the replies, the messages and the stored state.
