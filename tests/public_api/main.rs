@@ -22,6 +22,7 @@ mod spawned;
 mod support;
 mod v0_1_0;
 mod v0_1_1;
+mod v0_1_10;
 mod v0_1_2;
 mod v0_1_3;
 mod v0_1_4;
