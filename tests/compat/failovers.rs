@@ -4,7 +4,7 @@
 use crate::support::failover::{Failover, Route};
 use crate::support::time::eventually;
 
-async fn run(route: Route) -> anyhow::Result<()> {
+pub async fn run(route: Route) -> anyhow::Result<()> {
     let mut servers = Failover::start(route).await;
     let writer = writing_build::Client::connect(servers.url()).await?;
     let keys = Vec::from_iter((0..20).map(|key| key.to_string()));

@@ -380,36 +380,71 @@ mod with_0_1_8 {
     }
 }
 
+/// Tests that waiters rejoin a fair queue, that both builds find one deadlock, and that writers repair
+/// caches after a failover.
+macro_rules! added_in_0_1_9 {
+    ($release:ident) => {
+        mod fair_queue {
+            use $release as released;
+            const BUILDS_THAT_REJOIN: &[Build] = &[Released, Current];
+            include!("fair_queue.rs");
+        }
+
+        mod shared_cycle {
+            use $release as released;
+            include!("shared_cycle.rs");
+            on_backends!(redis, postgres, mysql);
+        }
+
+        mod failover_of_a_released_writer {
+            use {lockwright as reading_build, $release as writing_build};
+            include!("failovers.rs");
+        }
+
+        mod failover_of_a_current_writer {
+            use {lockwright as writing_build, $release as reading_build};
+            include!("failovers.rs");
+
+            #[tokio::test]
+            async fn proxy() -> anyhow::Result<()> {
+                run(Route::Proxy).await
+            }
+        }
+    };
+}
+
+#[cfg(feature = "older-releases")]
 mod with_0_1_9 {
     features_of_0_1_5!(v0_1_9);
     added_in_0_1_6!(v0_1_9);
     added_in_0_1_7!(v0_1_9);
     added_in_0_1_8!(v0_1_9);
+    added_in_0_1_9!(v0_1_9);
+}
 
-    mod fair_queue {
-        use v0_1_9 as released;
-        const BUILDS_THAT_REJOIN: &[Build] = &[Released, Current];
-        include!("fair_queue.rs");
+mod with_0_1_10 {
+    features_of_0_1_5!(v0_1_10);
+    added_in_0_1_6!(v0_1_10);
+    added_in_0_1_7!(v0_1_10);
+    added_in_0_1_8!(v0_1_10);
+    added_in_0_1_9!(v0_1_10);
+
+    mod invalidation {
+        both_directions!(caches, v0_1_10, "scenarios_0_1_10.rs");
+        use caches::run;
+        on_backends!(
+            redis,
+            redis_tls,
+            redis_cluster,
+            postgres,
+            mysql,
+            etcd,
+            zookeeper
+        );
     }
 
-    mod shared_cycle {
-        use v0_1_9 as released;
-        include!("shared_cycle.rs");
-        on_backends!(redis, postgres, mysql);
-    }
-
-    mod failover_of_a_released_writer {
-        use {lockwright as reading_build, v0_1_9 as writing_build};
-        include!("failovers.rs");
-    }
-
-    mod failover_of_a_current_writer {
-        use {lockwright as writing_build, v0_1_9 as reading_build};
-        include!("failovers.rs");
-
-        #[tokio::test]
-        async fn proxy() -> anyhow::Result<()> {
-            run(Route::Proxy).await
-        }
+    #[tokio::test]
+    async fn failover_of_a_released_writer_behind_a_proxy() -> anyhow::Result<()> {
+        failover_of_a_released_writer::run(crate::support::failover::Route::Proxy).await
     }
 }

@@ -135,12 +135,14 @@ with_job_data!(of_0_1_7, v0_1_7);
 with_job_data!(of_0_1_8, v0_1_8);
 #[cfg(feature = "older-releases")]
 with_job_data!(of_0_1_9, v0_1_9);
+#[cfg(feature = "older-releases")]
+with_job_data!(of_0_1_10, v0_1_10);
 
 /// A receipt outlasts its client by up to a lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_receipt_is_not_a_lock() -> Result<()> {
     let server = Server::start();
-    let old = v0_1_9::Client::connect(server.url()).await?;
+    let old = v0_1_10::Client::connect(server.url()).await?;
     let write = old.lock("stock").call_to_completion(async |held| anyhow::Ok(held.token()));
     let token = write.await?;
     old.close().await;
