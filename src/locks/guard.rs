@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -40,6 +40,12 @@ pub struct Guard {
     pub(super) entries: PerName<Arc<LockEntry>>,
     pub(super) span: HoldSpan,
     pub(super) fails_fast: bool,
+}
+
+/// Watches the lock of suspended work. Work that never suspends needs none.
+struct LossWatch<'a> {
+    lost: BoxFuture<'a, ()>,
+    poll_check: Option<Arc<PollCheck>>,
 }
 
 impl Guard {
@@ -372,35 +378,49 @@ impl Guard {
     }
 
     /// Polls `work` within `call` for as long as the lock is held.
-    pub(super) async fn until_lost<F: Future>(
+    pub(super) fn until_lost<F: Future>(
         &self,
         call: Option<&Call>,
         mut work: Pin<&mut F>,
-    ) -> Option<F::Output> {
-        // Created on demand: work that never suspends needs neither.
-        let (mut lost, mut poll_check) = (None, None);
-        poll_fn(|cx| {
+    ) -> impl Future<Output = Option<F::Output>> {
+        let mut watch = None;
+        poll_fn(move |cx| {
             if !self.is_held() {
                 return Poll::Ready(None);
             }
             let _entered = self.span.enter();
             let progress = match call {
                 Some(call) => call.enter(|| work.as_mut().poll(cx)),
-                None => work.as_mut().poll(cx),
+                None => poll_without_call(work.as_mut(), cx),
             };
-            if let Poll::Ready(output) = progress {
-                return Poll::Ready(Some(output));
+            match progress {
+                Poll::Ready(output) => Poll::Ready(Some(output)),
+                Poll::Pending => self.poll_lost(call, &mut watch, cx).map(|()| None),
             }
-            if call.is_some() {
-                poll_check.get_or_insert_with(|| self.attach_poll_check()).on_poll(cx.waker());
-            }
-            lost.get_or_insert_with(|| self.lost_boxed()).as_mut().poll(cx).map(|()| None)
         })
-        .await
     }
 
-    fn lost_boxed(&self) -> BoxFuture<'_, ()> {
-        Box::pin(status::lost(self.status().views()))
+    #[inline]
+    fn poll_lost<'a>(
+        &'a self,
+        call: Option<&Call>,
+        watch: &mut Option<LossWatch<'a>>,
+        cx: &mut Context,
+    ) -> Poll<()> {
+        let watch = watch.get_or_insert_with(|| self.watch_for_loss(call));
+        if let Some(poll_check) = &watch.poll_check {
+            poll_check.on_poll(cx.waker());
+        }
+        watch.lost.as_mut().poll(cx)
+    }
+
+    /// Not inlined, because the unboxed future would enlarge each level of a recursion.
+    #[inline(never)]
+    fn watch_for_loss(&self, call: Option<&Call>) -> LossWatch<'_> {
+        LossWatch {
+            lost: Box::pin(status::lost(self.status().views())),
+            poll_check: call.map(|_| self.attach_poll_check()),
+        }
     }
 
     fn attach_poll_check(&self) -> Arc<PollCheck> {
@@ -441,6 +461,12 @@ impl Guard {
     pub(super) fn session(&self) -> &Arc<Session> {
         self.entries[0].session()
     }
+}
+
+/// Not inlined, because each level of a recursion would then have the work's temporaries twice.
+#[inline(never)]
+fn poll_without_call<F: Future>(work: Pin<&mut F>, cx: &mut Context) -> Poll<F::Output> {
+    work.poll(cx)
 }
 
 /// Commits kept holds, and returns the requests that identify them. If any name has failed,
