@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::guard::Guard;
 use super::held::Held;
-use super::lock::Lock;
-use super::scoped::Scope;
-use crate::engine::CallStack;
+use super::lock::{Lock, MAX_WAIT};
+use super::scoped::Outcome;
 use crate::error::{LockError, WithError};
 use crate::protocol::{TicketId, TicketInfo};
 use crate::telemetry::SkipLog;
@@ -101,16 +100,11 @@ impl Lock {
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,
     {
-        let mut lock = self.clone();
-        async move {
-            let mut scope = match lock.acquire().await {
-                Ok(guard) => Scope::new(guard, CallStack::current()),
-                Err(error) => return Err(lock.explain(error).into()),
-            };
-            let name = scope.guard().shared_name();
-            let run = scope.run(work);
-            flatten(run.await, &name)
-        }
+        self.run_scoped(MAX_WAIT, work, |lock, outcome| match outcome {
+            Outcome::Acquired { result, name } => flatten(result, name),
+            Outcome::Busy => Err(lock.explain(lock.timed_out()).into()),
+            Outcome::Failed(error) => Err(lock.explain(error).into()),
+        })
     }
 
     /// Like [`call`](Lock::call), but does not wait: returns `Ok(None)` without running `work` if
@@ -157,20 +151,14 @@ impl Lock {
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,
     {
-        let mut lock = self.clone();
-        async move {
-            let mut scope = match lock.acquire_within(Duration::ZERO).await {
-                Ok(Some(guard)) => Scope::new(guard, CallStack::current()),
-                Ok(None) => {
-                    lock.warn_if_held_by_cache();
-                    return Ok(None);
-                }
-                Err(error) => return Err(lock.explain(error).into()),
-            };
-            let name = scope.guard().shared_name();
-            let run = scope.run(work);
-            flatten(run.await, &name).map(Some)
-        }
+        self.run_scoped(Duration::ZERO, work, |lock, outcome| match outcome {
+            Outcome::Acquired { result, name } => flatten(result, name).map(Some),
+            Outcome::Busy => {
+                lock.warn_if_held_by_cache();
+                Ok(None)
+            }
+            Outcome::Failed(error) => Err(lock.explain(error).into()),
+        })
     }
 
     /// Looks up the holders in the background, so that a skip takes no longer.

@@ -1,13 +1,19 @@
 //! Running work under a lock that its callees can re-enter: `with` and its variants.
+//!
+//! A call has three steps: acquire the lock, run the work, and release the lock. A recursion repeats
+//! every stack frame between the caller and the work, and a frame has room for all the temporaries of
+//! its function. So the first and the last step are polled in frames of their own, which are not on
+//! the stack while the work runs.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 use super::guard::Guard;
 use super::held::{FinishOnDrop, Held};
-use super::lock::Lock;
+use super::lock::{Lock, MAX_WAIT};
 use crate::engine::{Call, CallKind, CallStack, OwnedTicket, Release, Runner};
 use crate::error::{LockError, Lost, WithError};
 use crate::runtime::with_timers;
@@ -18,6 +24,34 @@ pub(super) struct Scope {
     held: FinishOnDrop,
     guard: Guard,
 }
+
+/// How a call has ended. Each public method converts this to its own result.
+pub(super) enum Outcome<'a, T> {
+    /// The lock was acquired under `name`, and has since been released, kept or lost.
+    Acquired {
+        result: Result<T, WithError<T>>,
+        name: &'a str,
+    },
+    /// The lock did not become free in time.
+    Busy,
+    /// The acquire has failed.
+    Failed(LockError),
+}
+
+/// The state that the steps of a call share. As their arguments and results, these values would take
+/// up stack at each level of a recursion.
+struct Steps<F> {
+    /// Taken when it starts.
+    work: Option<F>,
+    /// Set if the lock was acquired.
+    scope: Option<Scope>,
+    /// Set if the acquire has failed.
+    error: Option<LockError>,
+    lock: Lock,
+}
+
+/// Polls a future in a stack frame of its own, so that its temporaries do not enlarge the caller's.
+struct OwnFrame<'a, F>(Pin<&'a mut F>);
 
 impl Lock {
     /// Like [`call`](Lock::call), for work that cannot fail, or whose output you need even if the
@@ -64,12 +98,11 @@ impl Lock {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        let mut lock = self.clone();
-        async move {
-            let mut scope = Scope::new(lock.acquire().await?, CallStack::current());
-            let run = scope.run(work);
-            run.await
-        }
+        self.run_scoped(MAX_WAIT, work, |lock, outcome| match outcome {
+            Outcome::Acquired { result, .. } => result,
+            Outcome::Busy => Err(lock.timed_out().into()),
+            Outcome::Failed(error) => Err(error.into()),
+        })
     }
 
     /// Like [`with`](Lock::with), but waits at most `limit` for the lock. Returns `Ok(None)` on
@@ -90,15 +123,81 @@ impl Lock {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        let mut lock = self.clone();
+        self.run_scoped(limit, work, |_, outcome| match outcome {
+            Outcome::Acquired { result, .. } => result.map(Some),
+            Outcome::Busy => Ok(None),
+            Outcome::Failed(error) => Err(error.into()),
+        })
+    }
+
+    /// Acquires the lock within `limit`, runs `work`, and releases the lock.
+    ///
+    /// The call's state and the future of its work share one allocation, which keeps both out of the
+    /// caller's future. Not inlined, because that allocation is filled from the stack.
+    #[inline(never)]
+    pub(super) fn run_scoped<F, Fut, T, R>(
+        &self,
+        limit: Duration,
+        work: F,
+        into_result: fn(&Self, Outcome<T>) -> R,
+    ) -> impl Future<Output = R> + use<F, Fut, T, R>
+    where
+        F: FnOnce(Held) -> Fut,
+        Fut: Future<Output = T>,
+    {
+        let mut steps = Steps {
+            work: Some(work),
+            scope: None,
+            error: None,
+            lock: self.clone(),
+        };
+        let call = Box::pin(async move {
+            OwnFrame(pin!(steps.acquire(limit))).await;
+            let output = pin!(steps.run()).await;
+            OwnFrame(pin!(steps.release(output, into_result))).await
+        });
+        // The box itself is `Unpin`, which the public futures do not promise.
+        #[expect(clippy::redundant_async_block)]
         async move {
-            let mut scope = match lock.acquire_within(limit).await? {
-                Some(guard) => Scope::new(guard, CallStack::current()),
-                None => return Ok(None),
-            };
-            let run = scope.run(work);
-            run.await.map(Some)
+            call.await
         }
+    }
+}
+
+impl<F, Fut> Steps<F>
+where
+    F: FnOnce(Held) -> Fut,
+    Fut: Future,
+{
+    async fn acquire(&mut self, limit: Duration) {
+        match self.lock.acquire_within(limit).await {
+            Ok(Some(guard)) => self.scope = Some(Scope::new(guard, CallStack::current())),
+            Ok(None) => {}
+            Err(error) => self.error = Some(error),
+        }
+    }
+
+    /// Returns `None` if the lock was not acquired, or was lost before the work had finished.
+    async fn run(&mut self) -> Option<Fut::Output> {
+        let scope = self.scope.as_ref()?;
+        let mut future = pin!(None);
+        scope.start_into(future.as_mut(), &mut self.work);
+        scope.guard.until_lost(Some(&scope.call), future.as_pin_mut()?).await
+    }
+
+    async fn release<T, R>(
+        &mut self,
+        output: Option<T>,
+        into_result: fn(&Lock, Outcome<T>) -> R,
+    ) -> R {
+        let outcome = match &mut self.scope {
+            Some(scope) => Outcome::Acquired {
+                result: scope.release(scope.close(), output).await,
+                name: scope.held.held().name(),
+            },
+            None => self.error.take().map_or(Outcome::Busy, Outcome::Failed),
+        };
+        into_result(&self.lock, outcome)
     }
 }
 
@@ -149,12 +248,7 @@ impl Scope {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        let work = |held| Box::pin(work(held));
-        // A re-entry has just found the lock held, but can have a deadline that has passed.
-        let work = match &*self.guard.parts {
-            [part] if part.is_reentry && part.view().deadline.is_none() => Some(self.enter(work)),
-            _ => self.start(work),
-        };
+        let work = self.start_checked(|held| Box::pin(work(held)));
         async move {
             let output = match work {
                 Some(mut work) => self.guard.until_lost(Some(&self.call), work.as_mut()).await,
@@ -195,6 +289,27 @@ impl Scope {
 
     pub fn start<T>(&self, work: impl FnOnce(Held) -> T) -> Option<T> {
         self.guard.is_held().then(|| self.enter(work))
+    }
+
+    /// Like [`start`](Self::start), under a guard that has just been acquired or checked.
+    fn start_checked<T>(&self, work: impl FnOnce(Held) -> T) -> Option<T> {
+        // A re-entry has just found the lock held, but can have a deadline that has passed.
+        match &*self.guard.parts {
+            [part] if part.is_reentry && part.view().deadline.is_none() => Some(self.enter(work)),
+            _ => self.start(work),
+        }
+    }
+
+    /// Takes `work` and starts it, unless the lock is lost. Not inlined, because both can be large.
+    #[inline(never)]
+    fn start_into<Fut>(
+        &self,
+        mut future: Pin<&mut Option<Fut>>,
+        work: &mut Option<impl FnOnce(Held) -> Fut>,
+    ) {
+        if let Some(work) = work.take() {
+            self.start_checked(|held| future.set(Some(work(held))));
+        }
     }
 
     fn enter<T>(&self, work: impl FnOnce(Held) -> T) -> T {
@@ -254,6 +369,15 @@ impl Scope {
             Err(LockError::Lost) => Err(lost(Some(output))),
             Err(error) => Err(WithError::NotKept { error, output }),
         }
+    }
+}
+
+impl<F: Future> Future for OwnFrame<'_, F> {
+    type Output = F::Output;
+
+    #[inline(never)]
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context) -> Poll<F::Output> {
+        self.0.as_mut().poll(cx)
     }
 }
 

@@ -38,13 +38,13 @@ fn assert_reaches(depth: u32, stack_size: usize, levels_per_task: u32) -> Result
 
 /// This leaves a margin for other compilers, because an overflow would abort all tests.
 #[test]
-fn default_stack_has_room_for_150_levels() -> Result {
-    assert_reaches(150, 2 * MIB, u32::MAX)
+fn default_stack_has_room_for_600_levels() -> Result {
+    assert_reaches(600, 2 * MIB, u32::MAX)
 }
 
 #[test]
 fn larger_stack_has_room_for_more() -> Result {
-    assert_reaches(8 * 150, 16 * MIB, u32::MAX)
+    assert_reaches(8 * 600, 16 * MIB, u32::MAX)
 }
 
 #[test]
