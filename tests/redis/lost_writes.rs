@@ -13,7 +13,7 @@ use crate::support::logs;
 use crate::support::proxy::Proxy;
 use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
 use crate::support::server::Server;
-use crate::support::time::eventually;
+use crate::support::time::{eventually, with_timeout};
 use crate::{Result, SECOND};
 
 const OFFSET_QUERY: &str = "INFO replication";
@@ -240,6 +240,46 @@ async fn repetition_behind_a_proxy_leaves_plain_readers_alone() -> Result {
         guard.expect("no writer waits").unlock().await?;
     }
     Ok(())
+}
+
+/// A plain reader and a cache hold the lock of a lost write. The reader stays.
+async fn assert_lookup_does_not_wait_for_a_plain_reader(route: Route) -> Result {
+    let mut servers = Failover::start(route).await;
+    let writer = connect(servers.url()).await;
+    let _busy = writer.lock("busy").await?;
+    let url = servers.promote().await;
+    let (reporter, reader) = (connect(url.clone()).await, connect(url).await);
+    let report = reporter.rw_lock("lost:a").read().await?;
+    let values = cache(&reader, "lost");
+    values.get("a", async { anyhow::Ok(1) }).await?;
+    cache(&writer, "lost").write("a").await?.unlock().await?;
+    assert_eq!(values.entry_count(), 1, "the write was not lost");
+
+    servers.finish();
+    // On a cluster, only a request makes the client look for a new primary at once.
+    writer.lock("later").await?.unlock().await?;
+    eventually("the invalidation", || values.entry_count() == 0).await;
+    let lookup = values.get("a", async { anyhow::Ok(2) });
+    assert_eq!(*with_timeout("the lookup", lookup).await?, 2);
+    Ok(report.unlock().await?)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn lookup_does_not_wait_for_a_plain_reader_behind_a_proxy() -> Result {
+    assert_lookup_does_not_wait_for_a_plain_reader(Route::Proxy).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn lookup_does_not_wait_for_a_plain_reader_with_sentinel() -> Result {
+    assert_lookup_does_not_wait_for_a_plain_reader(Route::Sentinel).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn lookup_does_not_wait_for_a_plain_reader_on_a_cluster() -> Result {
+    assert_lookup_does_not_wait_for_a_plain_reader(Route::Cluster { shards: 1 }).await
 }
 
 #[tokio::test]

@@ -73,7 +73,7 @@ pub const MIN_CYCLE_TIME: Duration = Duration::from_secs(5);
 /// to the caches of older clients, which a listing cannot tell from other readers.
 pub const WRITE_HISTORY: Duration = Duration::from_secs(60);
 
-/// How long such a repetition waits if no reader is marked as a cache. An older client's cache may still
+/// How long such a repetition waits for readers that are not marked as caches. An older client's cache may
 /// be among them, and releases at once. Other readers must not be held up by a write that no caller made.
 pub const UNMARKED_READER_TIME: Duration = Duration::from_millis(500);
 

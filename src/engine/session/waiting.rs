@@ -1,5 +1,6 @@
 //! What a client's waiters share across all names.
 
+use std::future::pending;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
@@ -39,9 +40,36 @@ pub trait AcquireObserver: Send + Sync {
 pub struct Aside {
     is_aside: AtomicBool,
     changed: Notify,
+    /// Only for a writer that needs the caches to release, but not the lock itself.
+    uncached: Option<Notify>,
 }
 
 impl Aside {
+    /// Returns the signal of a writer that also wants to learn when no cache holds the lock.
+    pub fn for_invalidation() -> Self {
+        Self {
+            uncached: Some(Notify::new()),
+            ..Self::default()
+        }
+    }
+
+    pub fn is_for_invalidation(&self) -> bool {
+        self.uncached.is_some()
+    }
+
+    /// Reports that no cache held the lock at some time after the writer had queued.
+    pub fn on_uncached(&self) {
+        self.uncached.as_ref().inspect(|uncached| uncached.notify_one());
+    }
+
+    /// Completes after [`on_uncached`](Self::on_uncached). Only one task may await it.
+    pub async fn uncached(&self) {
+        match &self.uncached {
+            Some(uncached) => uncached.notified().await,
+            None => pending().await,
+        }
+    }
+
     pub fn get(&self) -> bool {
         self.is_aside.load(SeqCst)
     }

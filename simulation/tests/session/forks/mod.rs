@@ -9,6 +9,7 @@
 
 mod client;
 mod link;
+mod plain_readers;
 mod primary;
 
 use std::collections::BTreeSet;

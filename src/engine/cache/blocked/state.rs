@@ -14,6 +14,7 @@
 //! | Queued | An unresponsive holder, for the first time | Repeats its request, and steps aside. It *awaits* all holds that caches have now |
 //! | Queued | An unresponsive holder of an awaited hold | The same again |
 //! | Queued | Any other holder | Stays, so it cannot starve: no new hold is granted or awaited |
+//! | Queued | Holders, but no cache among them | Is told so, if it only [repeats an invalidation](super::super::failover) |
 //! | Aside | No awaited hold, or an error | Queues |
 //! | Aside | An awaited hold, after [`REMINDER_INTERVAL`] | Queues, which repeats the message to the holders |
 //!
@@ -128,6 +129,13 @@ pub struct Listing {
 pub struct Suspect {
     pub ticket: String,
     pub volume: String,
+}
+
+impl Listing {
+    /// A listing without any holder proves nothing, because its cluster slot may be migrating.
+    fn shows_no_cache(&self) -> bool {
+        !self.holders.is_empty() && !self.holders.iter().any(is_for_cache)
+    }
 }
 
 impl Waiter {
@@ -339,6 +347,9 @@ impl Writer {
                 since,
                 has_reminded,
             } => {
+                if listing.sent_at >= since && listing.shows_no_cache() {
+                    self.aside.upgrade().inspect(|aside| aside.on_uncached());
+                }
                 let idle_time = |hold: &TicketInfo| {
                     listing.sent_at - holders[&hold.client].last_seen.max(since)
                 };
@@ -396,6 +407,7 @@ impl Writer {
         match (self.phase, &self.awaited) {
             (Phase::Aside { .. }, _) => true,
             (Phase::Returning, _) => false,
+            _ if self.aside.upgrade().is_some_and(|aside| aside.is_for_invalidation()) => true,
             (_, Some(awaited)) => listing.holders.iter().any(|it| awaited.contains(&it.ticket)),
             (_, None) => listing.holders.iter().chain(ahead).any(is_for_cache),
         }

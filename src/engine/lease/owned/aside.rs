@@ -15,6 +15,12 @@ use crate::protocol::{Kind, Reply, TicketId};
 const FINAL_QUEUE_TIME: Duration = Duration::from_millis(200);
 
 impl OwnedTicket {
+    /// Gives a new write ticket a signal that the caller can watch too.
+    pub(in crate::engine) fn with_aside(mut self, aside: Arc<Aside>) -> Self {
+        self.aside = Some(aside);
+        self
+    }
+
     /// Reports a request that was queued or found the lock busy.
     pub(super) fn report_not_granted(&mut self, reply: Reply) {
         let request = &self.ticket.request;
