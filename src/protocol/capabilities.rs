@@ -67,6 +67,8 @@ pub struct Capabilities {
     /// How many waiters at the front of a queue always recheck, or `None` if all do. The others poll
     /// `Backend::queue_idle_time`, so any waiter's request must serve the whole queue.
     pub backoff_threshold: Option<NonZeroU32>,
+    /// A waiter's entry expires unless that ticket repeats its own request, even while others do.
+    pub expires_each_waiter: bool,
 
     /// How long it may take until a holder learns of a waiter, beyond the time in transit.
     pub event_delay: Duration,
@@ -95,6 +97,7 @@ impl Capabilities {
             // At the default interval, they cause about 400 requests a second.
             max_names_at_full_rate: 600,
             backoff_threshold: None,
+            expires_each_waiter: false,
             event_delay: Duration::ZERO,
             repeats_contention_events: true,
             can_change_primary: false,

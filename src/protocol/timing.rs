@@ -53,8 +53,9 @@ pub const MIN_LEASE_TO_RELAX: Duration = Duration::from_secs(30);
 /// Only its own request restores its queue entry after the backend has lost its data.
 pub const MAX_DELEGATION: Duration = Duration::from_secs(30);
 
-/// A client's many waiters for one lock form up to this many groups. Each relies on the older tickets
-/// for one [`RECHECK_INTERVAL`] longer than the previous group.
+/// A client's many waiters for one lock form groups. Each relies on the older tickets for one
+/// [`RECHECK_INTERVAL`] longer than the previous group. Where each waiter's entry expires, there are at
+/// most this many.
 pub const DELEGATION_GROUPS: u32 = 10;
 
 /// On PostgreSQL, a waiter's row expires this long after that ticket's own last request.

@@ -78,15 +78,16 @@ async fn large_backlog_does_not_recheck_all_at_once() {
     );
 }
 
-/// PostgreSQL would drop their rows, and later waiters would pass them.
-#[tokio::test(start_paused = true)]
-async fn last_waiters_of_a_large_backlog_recheck_within_a_minute() {
+/// The waiters that are last in a large backlog.
+const LAST: usize = 128;
+
+/// Returns how many of them send a request of their own in their first minute.
+async fn last_waiters_that_recheck_within_a_minute(backend: Capabilities) -> usize {
     const AHEAD: usize = 1280;
-    const LAST: usize = 128;
     fastrand::seed(0);
     let capabilities = Capabilities {
         restores_positions: false,
-        ..SENTINEL.capabilities()
+        ..backend
     };
     let node = Node::with_capabilities(LOCK_SCRIPT, capabilities);
     node.heal();
@@ -94,9 +95,15 @@ async fn last_waiters_of_a_large_backlog_recheck_within_a_minute() {
     let client = connect(slice::from_ref(&node), 0, LEASE);
     let lock = Lock::new(Kind::Fair, [client.entry("a".to_owned())]);
     let _gate = lock.lock().await.unwrap();
-    let waiters = Vec::from_iter((0..AHEAD + LAST).map(|_| tokio::spawn(lock.lock())));
-    sleep(SECOND / 2).await;
-    waiters[1..AHEAD].iter().for_each(|waiter| waiter.abort());
+    let enqueue = async |count| {
+        let waiters = Vec::from_iter((0..count).map(|_| tokio::spawn(lock.lock())));
+        sleep(SECOND / 4).await;
+        waiters
+    };
+    // Tasks that are spawned together get their replies, and so their groups, in any order.
+    let ahead = enqueue(AHEAD).await;
+    enqueue(LAST).await;
+    ahead[1..].iter().for_each(|waiter| waiter.abort());
     sleep(SECOND / 2).await;
 
     // Only a waiter's own request brings its entry back.
@@ -104,5 +111,26 @@ async fn last_waiters_of_a_large_backlog_recheck_within_a_minute() {
     let queued = || node.inspect("a").unwrap().waiters.len();
     assert_eq!(queued(), 0);
     sleep(58 * SECOND).await;
-    assert_eq!(queued(), 1 + LAST);
+    // The first waiter rechecks in any case.
+    queued() - 1
+}
+
+/// PostgreSQL would drop their rows, and later waiters would pass them.
+#[tokio::test(start_paused = true)]
+async fn last_waiters_of_a_large_backlog_recheck_before_their_rows_expire() {
+    let backend = Capabilities {
+        expires_each_waiter: true,
+        ..SENTINEL.capabilities()
+    };
+    assert_eq!(
+        last_waiters_that_recheck_within_a_minute(backend).await,
+        LAST
+    );
+}
+
+/// On Redis, any waiter's recheck keeps the whole queue, so they need not all send one.
+#[tokio::test(start_paused = true)]
+async fn last_waiters_of_a_large_backlog_recheck_later_on_redis() {
+    let backend = SENTINEL.capabilities();
+    assert!(last_waiters_that_recheck_within_a_minute(backend).await < LAST);
 }

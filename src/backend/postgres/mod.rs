@@ -63,6 +63,7 @@ const FEATURES: &[Feature] = &[
 ];
 
 const CAPABILITIES: Capabilities = Capabilities {
+    expires_each_waiter: true,
     // The holder may be behind a pooler, even if this client is not.
     event_delay: maintenance::POLL_INTERVAL,
     ..Capabilities::new("PostgreSQL", FEATURES)

@@ -25,7 +25,8 @@ const POLL_DELAY_PER_POSITION: Duration = Duration::from_millis(50);
 const BACKOFF_SCALE: Duration = Duration::from_secs(20);
 
 /// Each further group of this many waiters leaves its rechecks to the first for one more interval.
-/// After [`DELEGATION_GROUPS`] they start over, so that no entry expires.
+/// Where an entry would [expire](Capabilities::expires_each_waiter) meanwhile, they start over after
+/// [`DELEGATION_GROUPS`].
 const WAITERS_PER_GROUP: usize = 64;
 
 /// What determines a ticket's interval, wherever it waits.
@@ -92,7 +93,10 @@ impl<Wakes> QueueEntry<Wakes> {
             let at = self.queued_at.map_or(now, |queued_at| queued_at + delay);
             return Recheck::Poll { at };
         }
-        let group = (place.rank / WAITERS_PER_GROUP) as u32 % DELEGATION_GROUPS;
+        let mut group = (place.rank / WAITERS_PER_GROUP) as u32;
+        if backend.expires_each_waiter {
+            group %= DELEGATION_GROUPS;
+        }
         Recheck::Periodic {
             at: self.fresh_until(pace).map_or(now, |end| end.max(now)),
             backoff_until: self.end_of_backoff(pace, backend, place),

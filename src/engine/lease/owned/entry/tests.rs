@@ -15,6 +15,7 @@ struct Waiter {
     lease: Duration,
     is_relaxed: bool,
     needs_polling: bool,
+    expires_each_waiter: bool,
     position: u64,
     rank: usize,
     /// From the client's epoch to the reply.
@@ -26,6 +27,7 @@ const HEAD: Waiter = Waiter {
     lease: DEFAULT_LEASE,
     is_relaxed: false,
     needs_polling: false,
+    expires_each_waiter: false,
     position: 0,
     rank: 0,
     queued_after: Duration::ZERO,
@@ -42,11 +44,23 @@ impl Waiter {
         };
         let backend = Capabilities {
             needs_polling: self.needs_polling,
+            expires_each_waiter: self.expires_each_waiter,
             backoff_threshold: Some(BACKOFF_THRESHOLD),
             ..Capabilities::new("test", &[])
         };
         let Self { position, rank, .. } = self;
         entry.plan(now, &pace, &backend, Place { position, rank })
+    }
+
+    /// Returns for how long it sends no request while an older waiter rechecks.
+    fn longest_silence(self) -> Duration {
+        let epoch = Instant::now();
+        match self.plan(epoch) {
+            Recheck::Periodic {
+                at, delegate_for, ..
+            } => at + delegate_for - epoch,
+            Recheck::Poll { .. } => unreachable!("the backend sends events"),
+        }
     }
 
     fn request(self) -> Request {
@@ -100,16 +114,20 @@ fn each_situation_has_its_interval() {
 
 #[test]
 fn backlog_rechecks_in_groups_before_any_row_expires() {
-    let epoch = Instant::now();
-    let longest_silence = |rank| match (Waiter { rank, ..HEAD }).plan(epoch) {
-        Recheck::Periodic {
-            at, delegate_for, ..
-        } => at + delegate_for - epoch,
-        Recheck::Poll { .. } => unreachable!("the backend sends events"),
+    let head = Waiter {
+        expires_each_waiter: true,
+        ..HEAD
     };
+    let longest_silence = |rank| Waiter { rank, ..head }.longest_silence();
     assert_eq!(longest_silence(63), 31_500 * MILLI);
     assert_eq!(longest_silence(64), 33 * SECOND);
     assert!((0..20_000).all(|rank| longest_silence(rank) < POSTGRES_WAITER_TTL));
+}
+
+#[test]
+fn groups_of_a_backlog_never_recheck_together_if_no_row_expires() {
+    let longest_silence = |rank| Waiter { rank, ..HEAD }.longest_silence();
+    assert!((0..20_000).all(|rank| longest_silence(rank) < longest_silence(rank + 64)));
 }
 
 #[test]
