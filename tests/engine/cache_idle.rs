@@ -1,9 +1,10 @@
 //! The expiry of entries that no lookup uses.
 
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use lockwright::Cache;
 use tokio::runtime::Handle;
 use tokio::time::{advance, sleep};
 
@@ -119,4 +120,57 @@ async fn dropped_cache_leaves_no_task_or_lock() {
     drop(client.cache::<u32>("c", 8).max_idle(HOUR));
     sleep(SECOND).await;
     assert_eq!(tasks(), before);
+}
+
+enum Value {
+    Sound,
+    PanicsOnDrop,
+}
+
+impl Drop for Value {
+    fn drop(&mut self) {
+        assert!(matches!(self, Self::Sound), "a value's `Drop` panics");
+    }
+}
+
+async fn insert(cache: &Cache<Value>, key: &str, value: Value) -> Weak<Value> {
+    Arc::downgrade(&cache.get_with(key, || ready(anyhow::Ok(value))).await.unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_continues_after_a_panic_in_drop() -> Result {
+    let (_, client, _other) = setup(8).await;
+    let cache = client.cache("fragile", 200).max_idle(LIMIT);
+    // With more keys than shards, one step of a scan drops several. A second panic during the
+    // unwinding would abort the process.
+    for count in [1, 100] {
+        for key in 0..count {
+            insert(&cache, &key.to_string(), Value::PanicsOnDrop).await;
+        }
+        insert(&cache, "sound", Value::Sound).await;
+        sleep(latest(LIMIT)).await;
+        assert_eq!(cache.entry_count(), 0);
+        assert!(client.inspect("fragile:*").await?.is_empty());
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn written_values_are_freed_after_a_panic_in_drop() -> Result {
+    let (_, client, other) = setup(8).await;
+    let cache = client.cache("fragile", 8);
+    let writer = other.cache::<Value>("fragile", 1);
+    for _ in 0..2 {
+        let value = insert(&cache, "a", Value::PanicsOnDrop).await;
+        writer.write("a").await?.unlock().await?;
+        sleep(SECOND).await;
+        assert_eq!(value.strong_count(), 0);
+    }
+    for key in ["a", "b"] {
+        insert(&cache, key, Value::PanicsOnDrop).await;
+    }
+    writer.clear_everywhere().await?;
+    sleep(SECOND).await;
+    assert_eq!(cache.entry_count(), 0);
+    Ok(())
 }

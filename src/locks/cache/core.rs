@@ -1,5 +1,6 @@
 //! The state that the clones of a cache share, and the ways in which entries come and go.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::AbortHandle;
@@ -280,7 +281,7 @@ impl<T> Core<T> {
         }
         let ended = self.ended.take();
         for name in ended.names {
-            self.remove_invalid(&name[self.locks.key_start()..]);
+            contain_panic(|| self.remove_invalid(&name[self.locks.key_start()..]));
         }
         if let (true, Locks::Keyed { generations, .. }) = (ended.has_generation, &self.locks) {
             let remaining = generations.remaining();
@@ -289,6 +290,7 @@ impl<T> Core<T> {
             };
             for entry in self.store.remove_where(is_over) {
                 self.count_removal(&entry, Removal::Lost);
+                contain_panic(|| drop(entry));
             }
         }
     }
@@ -401,4 +403,10 @@ impl Drop for Sweeper {
     fn drop(&mut self) {
         self.0.abort();
     }
+}
+
+/// Runs a step that drops one value, whose `Drop` may panic. The panic hook reports that, and the entry's
+/// lock is still released. It must not end the task that frees the other values.
+pub fn contain_panic(drop_value: impl FnOnce()) {
+    let _ = catch_unwind(AssertUnwindSafe(drop_value));
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::core::{Core, Sweeper};
+use super::core::{Core, Sweeper, contain_panic};
 use super::metrics::Removal;
 use super::store::Entry;
 use crate::sync::MutexExt;
@@ -80,9 +80,10 @@ impl<T: Send + Sync + 'static> Core<T> {
         let is_large = self.store.len() > MAX_UNBROKEN_SCAN;
         let is_idle = |entry: &Entry<T>| entry.as_ref().record_scan() > SCANS_PER_LIMIT;
         for removed in self.store.remove_by_shard(is_idle) {
-            for _entry in removed {
+            for entry in removed {
                 tracing::trace!(cache = &**self.locks.name(), "an idle entry has expired");
                 self.metrics.removed(Removal::Evicted);
+                contain_panic(|| drop(entry));
             }
             if is_large {
                 yield_now().await;
