@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use simulation::database::Entry;
 use simulation::{LOCK_SCRIPT, seeds};
-use tokio::task::JoinHandle;
+use tokio::task::{self, JoinHandle};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::coverage::Coverage;
@@ -188,6 +188,14 @@ fn runner_of(ticket: &str) -> usize {
     ticket[1..2].parse().unwrap()
 }
 
+/// Returns how long ago the server granted the current task's hold.
+fn age_of_own_hold(node: &Node) -> Option<Duration> {
+    let task = task::id().to_string().parse().ok();
+    let hold = node.inspect("a")?.holders.into_iter().find(|hold| hold.task == task)?;
+    let now = UNIX_EPOCH + Duration::from_micros(node.server().db.now_us.cast_unsigned());
+    now.duration_since(hold.since).ok()
+}
+
 impl Site {
     fn new(primitive: Primitive, rechecks: Rechecks, runners: usize) -> Self {
         let node = Node::with_capabilities(LOCK_SCRIPT, rechecks.capabilities());
@@ -234,11 +242,9 @@ impl Site {
         });
         let node = self.node.clone();
         self.tasks.push(tokio::spawn(async move {
-            let guard = lock.await?;
-            // A token is the server's time at the grant, or slightly more.
-            let age = node.server().db.now_us - guard.token();
-            jobs.lock().unwrap()[index].handoff =
-                Duration::from_micros(age.try_into().unwrap_or(0));
+            let _guard = lock.await?;
+            // A fault can erase a hold while its grant is on the way.
+            jobs.lock().unwrap()[index].handoff = age_of_own_hold(&node).unwrap_or_default();
             jobs.lock().unwrap()[index].started = Some(Instant::now());
             sleep(length).await;
             Ok(())
@@ -569,5 +575,21 @@ fn job_that_is_granted_before_a_rejoin_may_start_after_it() {
     let tally = &mut Tally::default();
     for seed in [7678012117978, 7678012118284] {
         assert_eq!(run(seed, Fault::Absence, Rechecks::Polling, tally), Ok(()));
+    }
+}
+
+/// Jobs that join a busy pool get the token of its first holder, so a token does not date a grant.
+#[tokio::test(start_paused = true)]
+async fn handoff_counts_from_the_grant_of_a_shared_hold() {
+    fastrand::seed(0);
+    let mut site = Site::new(Primitive::Pool, Rechecks::Regular, 2);
+    for index in 0..20 {
+        site.submit(index % 2, SECOND + up_to(SECOND)).await;
+    }
+    for job in site.finish(None).await.unwrap() {
+        assert!(
+            Duration::ZERO < job.handoff && job.handoff <= site.handoff_time(),
+            "{job:?}"
+        );
     }
 }
