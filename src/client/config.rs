@@ -3,11 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::config_file::{ConfigFile, write_window};
 use super::connect::Connect;
-use crate::duration::WrittenDuration;
+use crate::duration::{InUnits, WrittenDuration};
 use crate::telemetry;
 
 /// The settings of [`Connect`] as plain data, for configuration files.
@@ -38,10 +38,10 @@ pub struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     /// See [`Connect::lease`].
-    #[serde(serialize_with = "humantime_serde::serialize")]
+    #[serde(serialize_with = "write_duration")]
     pub lease: Option<Duration>,
     /// See [`Connect::unavailable_after`].
-    #[serde(serialize_with = "humantime_serde::serialize")]
+    #[serde(serialize_with = "write_duration")]
     pub unavailable_after: Option<Duration>,
     /// See [`Connect::namespace`]. If a file has the key without a value, and the URL has no
     /// namespace either, `connect` logs a warning.
@@ -79,6 +79,10 @@ impl PartialEq for WrittenAs {
 }
 
 impl Eq for WrittenAs {}
+
+fn write_duration<S: Serializer>(value: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
+    value.map(|length| InUnits(length).to_string()).serialize(to)
+}
 
 /// Returns a field's value as the file has spelled it, unless the program has changed it since.
 fn spelled(field: Option<Duration>, written: Option<WrittenDuration>) -> Option<WrittenDuration> {

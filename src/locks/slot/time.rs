@@ -108,8 +108,41 @@ impl fmt::Display for SlotTime {
         if *self >= YEAR_10000 {
             return write!(f, "Unix time {} (after the year 9999)", self.0 / 1000);
         }
-        let time = UNIX_EPOCH + self.since(Self::EPOCH);
-        humantime::format_rfc3339_seconds(time).fmt(f)
+        let seconds = self.since(Self::EPOCH).as_secs();
+        let Date { year, month, day } = Date::after_epoch(seconds / 86_400);
+        let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+        write!(
+            f,
+            "{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z"
+        )
+    }
+}
+
+/// A day in the Gregorian calendar.
+struct Date {
+    year: u64,
+    month: u64,
+    day: u64,
+}
+
+impl Date {
+    /// Returns the date that is `days` after 1 January 1970, by Howard Hinnant's `civil_from_days`.
+    fn after_epoch(days: u64) -> Self {
+        // An era has 400 years. Years start in March here, so that a leap day is the last of its year.
+        const DAYS_PER_ERA: u64 = 146_097;
+        const DAYS_FROM_YEAR_0_TO_EPOCH: u64 = 719_468;
+        let days = days + DAYS_FROM_YEAR_0_TO_EPOCH;
+        let (era, day_of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
+        let leap_days = day_of_era / 1460 - day_of_era / 36_524 + day_of_era / 146_096;
+        let year_of_era = (day_of_era - leap_days) / 365;
+        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+        let months_since_march = (5 * day_of_year + 2) / 153;
+        let month = (months_since_march + 2) % 12 + 1;
+        Self {
+            year: 400 * era + year_of_era + u64::from(month <= 2),
+            month,
+            day: day_of_year - (153 * months_since_march + 2) / 5 + 1,
+        }
     }
 }
 

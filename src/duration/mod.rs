@@ -1,16 +1,21 @@
 //! The duration syntax that URLs, `Config` and the CLI share.
 
+#[cfg(test)]
+#[path = "../../tests/unit/duration_properties.rs"]
+mod properties;
+mod units;
+
 use std::fmt;
 use std::time::Duration;
+
+pub use units::InUnits;
 
 /// Ends the error message for an invalid duration.
 pub const EXPECTED: &str = "expected a duration such as 500ms, 1.5s, 5min or 1h30m";
 
 /// Small enough to add to an `Instant`.
 const MAX_DURATION: Duration = Duration::from_secs(u32::MAX as u64 * 3600);
-// humantime can panic on a sum near `Duration::MAX`, which these two limits make unreachable.
 const MAX_TEXT_LEN: usize = 128;
-const MAX_NUMBER_LEN: usize = 10;
 
 /// A bare number from this one up was probably meant as milliseconds, as Redis and Redisson take them.
 const LIKELY_MILLIS: Duration = Duration::from_secs(1000);
@@ -62,12 +67,12 @@ impl fmt::Display for UnitWarning {
             f,
             "`{setting}` is {number} without a unit, which means {} (write {number}ms for \
              milliseconds, or {number}s to keep it)",
-            humantime::format_duration(self.length)
+            InUnits(self.length)
         )
     }
 }
 
-/// Parses a duration in humantime's syntax, with an optional leading `+`. A bare number is in
+/// Parses a duration such as `1h30m`, with an optional leading `+`. A bare number is in
 /// seconds, as it is for `flock`.
 pub fn parse(text: &str) -> Option<Duration> {
     let text = text.trim();
@@ -76,21 +81,10 @@ pub fn parse(text: &str) -> Option<Duration> {
         return None;
     }
     let is_number = !text.is_empty() && text.chars().all(|c| c.is_ascii_digit() || c == '.');
-    if is_number {
-        return parse_with_units(&format!("0{text}s")); // the zero completes `.5`
-    }
-    parse_with_units(text)
-}
-
-fn parse_with_units(text: &str) -> Option<Duration> {
-    let has_huge_number = text
-        .split(|c: char| c.is_alphabetic() || c == '.')
-        .any(|number| number.trim().trim_start_matches('0').len() > MAX_NUMBER_LEN);
-    // humantime reads `5M` as five months, but its author probably meant minutes.
-    if has_huge_number || text.contains('M') {
-        return None;
-    }
-    humantime::parse_duration(text)
-        .ok()
-        .filter(|duration| *duration <= MAX_DURATION)
+    let duration = if is_number {
+        units::parse(&format!("0{text}s")) // the zero completes `.5`
+    } else {
+        units::parse(text)
+    };
+    duration.filter(|duration| *duration <= MAX_DURATION)
 }
