@@ -19,8 +19,8 @@ impl Lock {
     /// **`work` is cancelled if the lock is lost or the caller is dropped**, as a request handler is
     /// when its client hangs up. That is unsafe for a write, even for a single transaction: the lock
     /// is released while the `COMMIT` is still on its way, and the next holder reads the old data.
-    /// Writes use [`call_to_completion`](Lock::call_to_completion). A job of many writes runs in
-    /// `call`, and uses `call_to_completion` for each, so that it ends between two of them.
+    /// Writes use [`transaction`](Lock::transaction) or [`call_to_completion`](Lock::call_to_completion).
+    /// A job of many writes runs in `call`, and uses one of those for each, so that it ends between two of them.
     ///
     /// # Re-entry
     ///
