@@ -68,6 +68,8 @@ const CAPABILITIES: Capabilities = Capabilities {
     event_delay: maintenance::POLL_INTERVAL,
     ..Capabilities::new("PostgreSQL", FEATURES)
 };
+// Otherwise the last waiters of a large backlog would be silent for longer than their rows last.
+const _: () = assert!(CAPABILITIES.expires_each_waiter);
 
 /// Lacks the first three features, which need the functions of version 2.
 const V1_CAPABILITIES: Capabilities = Capabilities {
