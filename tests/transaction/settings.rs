@@ -145,8 +145,8 @@ async fn write_of_one_statement_takes_seven_round_trips() -> Result<()> {
         let write = |names: i64| {
             host.cache.write_all(0..names).transaction(&host.fenced(), async move |tx| {
                 match is_prepared {
-                    true => drop(query(UPDATE).execute(&mut **tx).await?),
-                    false => drop(sql(&mut **tx, UPDATE).await?),
+                    true => _ = query(UPDATE).execute(&mut **tx).await?,
+                    false => _ = sql(&mut **tx, UPDATE).await?,
                 }
                 anyhow::Ok(())
             })
