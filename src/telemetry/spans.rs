@@ -1,5 +1,6 @@
 //! The spans and timings of a wait and of a hold.
 
+use std::borrow::Cow;
 #[cfg(feature = "metrics")]
 use std::time::Instant;
 
@@ -26,12 +27,13 @@ pub struct WaitSpan {
 }
 
 impl WaitSpan {
-    /// `names` is called only if the span is enabled.
-    pub fn new(names: impl Fn() -> String) -> Self {
+    /// `names` is called only if the span is enabled, or if no subscriber is set and another crate, such
+    /// as sqlx, has enabled tracing's `log` feature.
+    pub fn new<'a>(names: impl Fn() -> Cow<'a, str>) -> Self {
         #[cfg(feature = "metrics")]
         metrics::gauge!("lockwright_waiting").increment(1);
         Self {
-            span: debug_span!(target: TARGET, "wait", lock = names(), outcome = Empty),
+            span: debug_span!(target: TARGET, "wait", lock = &*names(), outcome = Empty),
             outcome: WaitOutcome::Cancelled,
             #[cfg(feature = "metrics")]
             started: Instant::now(),
