@@ -15,9 +15,6 @@ use support::server::Server;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, interval};
 
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 const REQUESTS_PER_SECOND: u32 = 500;
 const OUTAGE_SECONDS: u32 = 60;
 const SECONDS_PER_ROW: u32 = 10;

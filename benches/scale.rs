@@ -14,8 +14,6 @@ use tokio::time::sleep;
 
 #[path = "scale/cluster.rs"]
 mod cluster;
-#[path = "../tests/support/mod.rs"]
-mod support;
 
 type Result<T = ()> = anyhow::Result<T>;
 

@@ -20,8 +20,6 @@ use support::service::Service;
 use workload::{Form, Locks, Round, Workload};
 
 mod baselines;
-#[path = "../tests/support/mod.rs"]
-mod support;
 mod workload;
 
 const ROUND: Duration = Duration::from_secs(1);

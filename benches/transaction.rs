@@ -18,13 +18,9 @@ use futures_util::future::try_join_all;
 use lockwright::{Client, Held};
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
 use sqlx::{Executor, PgConnection, PgPool, query, query_scalar};
-use tokio::time::timeout;
-
 use support::server::Server;
 use support::service::Service;
-
-#[path = "../tests/support/mod.rs"]
-mod support;
+use tokio::time::timeout;
 
 const ROUNDS: usize = 15;
 const ROUND: Duration = Duration::from_millis(300);

@@ -77,7 +77,9 @@ fn since_boot() -> Duration {
 #[cfg(all(test, feature = "driver"))]
 mod tests {
     use super::*;
-    use crate::{Client, support::server::Server};
+    use support::server::Server;
+
+    use crate::Client;
 
     #[tokio::test]
     #[ignore = "needs Redis"]

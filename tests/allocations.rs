@@ -13,13 +13,6 @@ use tokio::task::JoinSet;
 
 use self::server::Server;
 
-#[allow(dead_code, reason = "other tests use the rest")]
-#[path = "support/resp.rs"]
-mod resp;
-#[allow(dead_code, reason = "other tests use the rest")]
-#[path = "support/server.rs"]
-mod server;
-
 const CYCLES: usize = 5120;
 
 #[derive(Clone, Copy)]

@@ -6,8 +6,6 @@
     feature = "zookeeper"
 ))]
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -16,7 +14,6 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join_all;
 use lockwright::{Client, ConnectError, LockError, Lost, Owner};
-
 use support::sentinel::Sentinel;
 use support::server::{Server, free_port};
 use support::service::Service;

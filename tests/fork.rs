@@ -18,13 +18,6 @@ use tokio::runtime::Runtime;
 
 use self::server::Server;
 
-#[allow(dead_code, reason = "other tests use the rest")]
-#[path = "support/resp.rs"]
-mod resp;
-#[allow(dead_code, reason = "other tests use the rest")]
-#[path = "support/server.rs"]
-mod server;
-
 /// Longer than [`CHILD_TIMEOUT`], so that an expiry cannot pass for a release.
 const LEASE: Duration = Duration::from_secs(10 * 60);
 const CHILD_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
+use support::mysql::Admin;
+use support::service::Service;
+use support::worker::Worker;
 use tokio::sync::Mutex;
 use tokio_postgres::NoTls;
 
-use crate::support::mysql::Admin;
-use crate::support::service::Service;
-use crate::support::worker::Worker;
 use crate::workload::{Locks, Mode, Workload};
 use crate::{ROUND, Result, Row};
 

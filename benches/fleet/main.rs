@@ -17,8 +17,6 @@ mod recorder;
 mod report;
 mod run;
 mod sizing;
-#[path = "../../tests/support/mod.rs"]
-mod support;
 mod traffic;
 mod usage;
 mod victim;

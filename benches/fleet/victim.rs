@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use support::worker::{self, Worker};
 
 use crate::fleet::Fleet;
 use crate::member::{Member, World};
-use crate::support::worker::{self, Worker};
 
 pub const FLAG: &str = "--victim";
 

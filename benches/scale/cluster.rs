@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
+use support::cluster::Cluster;
+use support::server::Server;
 
 use crate::Result;
-use crate::support::cluster::Cluster;
-use crate::support::server::Server;
 
 /// Each phase repeats the same work on every shard, so more shards mean more work in all.
 const HANDOFFS_PER_SHARD: u64 = 800;

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use support::time::with_timeout;
+
 use super::{BackendKind, BackendOptions};
 use crate::protocol::Operation::{
     self, Acquire, Assign, Detach, Keep, PrepareDetach, PrepareResize, ReadSize, Reenter, Release,
@@ -11,7 +13,6 @@ use crate::protocol::Operation::{
 use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request};
 #[cfg(feature = "network")]
 use crate::support;
-use crate::support::time::with_timeout;
 use crate::url::Url;
 
 const CLIENTS: [&str; 2] = ["a-000000000000000a", "b-000000000000000b"];

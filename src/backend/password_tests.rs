@@ -1,6 +1,7 @@
 //! A rejected password that ends with a newline is reported as such.
 
-use crate::support::time::TEST_TIMEOUT;
+use support::time::TEST_TIMEOUT;
+
 use crate::{Client, ConnectError};
 
 /// `url` has a user, and a server that rejects the password.
@@ -21,7 +22,7 @@ async fn assert_newline_is_named(url: &str) {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn redis() {
-    let server = crate::support::server::Server::start_with(&["--requirepass", "sesame"]);
+    let server = support::server::Server::start_with(&["--requirepass", "sesame"]);
     let url = server.url();
     assert_newline_is_named(&url).await;
     let from_file = Client::connect(&url).password(|| "sesame\r\n".into()).await;
@@ -36,7 +37,7 @@ async fn redis() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn postgres() {
-    let server = crate::support::service::Service::postgres();
+    let server = support::service::Service::postgres();
     assert_newline_is_named(&format!(
         "postgres://app@127.0.0.1:{}/postgres",
         server.port()
@@ -48,6 +49,6 @@ async fn postgres() {
 #[tokio::test]
 #[ignore = "needs MariaDB"]
 async fn mysql() {
-    let server = crate::support::service::Service::mysql();
+    let server = support::service::Service::mysql();
     assert_newline_is_named(&server.url()).await;
 }

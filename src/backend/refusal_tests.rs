@@ -1,8 +1,9 @@
 //! Every backend reports a stopped server with the same cause, whatever its driver's wording.
 
+use support::server::ReservedPort;
+use support::time::with_timeout;
+
 use super::BackendOptions;
-use crate::support::server::ReservedPort;
-use crate::support::time::with_timeout;
 use crate::url::{BackendKind, Url};
 
 /// Each `HOST` in `url` stands for a loopback port on which nothing listens.

@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn only_a_blank_namespace_logs_a_warning() {
-        use crate::support::logs;
+        use support::logs;
 
         let _collecting = logs::collect();
         let mut overridden = read("namespace", Value::Null).unwrap();

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use lockwright::Client;
+use support::service::Service;
+use support::slow_link::SlowLink;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::support::service::Service;
-use crate::support::slow_link::SlowLink;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 const LEASE: Duration = Duration::from_secs(2);

@@ -3,14 +3,14 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::progress::try_join_steadily;
+use support::proxy::Proxy;
+use support::service::Service;
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
-use crate::support::progress::try_join_steadily;
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
 use crate::{MILLI, Result};
 
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -62,9 +62,10 @@ async fn assert_order_survives(server: &Service, scheme: impl Fn(String) -> Stri
 
 #[cfg(feature = "driver")]
 mod redis {
+    use support::resp::Connection;
+    use support::time::eventually;
+
     use super::*;
-    use crate::support::resp::Connection;
-    use crate::support::time::eventually;
 
     fn native(url: String) -> String {
         url.replace("redisson://", "redis://")

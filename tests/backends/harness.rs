@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use lockwright::{Client, Guard};
+use support::fence::{Fence, Writer};
+use support::service::Service;
+use support::time::within;
+use support::worker::{self, Worker};
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::support::fence::{Fence, Writer};
-use crate::support::service::Service;
-use crate::support::time::within;
-use crate::support::worker::{self, Worker};
 
 pub const LEASE: Duration = Duration::from_secs(3);
 

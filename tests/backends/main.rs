@@ -12,13 +12,9 @@
 
 use std::time::Duration;
 
-#[path = "../support/clients.rs"]
-mod clients;
 mod fair_order;
 mod harness;
 mod scenarios;
-#[path = "../support/mod.rs"]
-mod support;
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod distant_waiter;

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 const WAITERS: u32 = 40;
 
@@ -69,9 +69,10 @@ async fn assert_younger_waiter_keeps_its_turn(
 
 #[cfg(feature = "driver")]
 mod redis {
+    use support::resp::Connection;
+    use support::server::Server;
+
     use super::*;
-    use crate::support::resp::Connection;
-    use crate::support::server::Server;
 
     /// A client in polling mode releases a lock without a message.
     async fn connect_silent(url: &str) -> Result<Client> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use lockwright::Client;
+use support::proxy::Proxy;
+use support::time::with_timeout;
 
-use crate::clients::wait_for_waiters;
-use crate::support::proxy::Proxy;
-use crate::support::time::with_timeout;
-use crate::{Result, support};
+use crate::Result;
 
 /// The key is not looked up again. The lease is so long that the writer cannot revoke the hold, and a
 /// fair writer stays in the queue, as those of the first releases do.

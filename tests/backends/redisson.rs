@@ -1,17 +1,17 @@
 //! The Redisson-compatible backend: faults and interoperability with the Java library.
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use lockwright::Client;
+use support::fence::Fence;
+use support::progress::Progress;
+use support::resp::Connection;
+use support::service::Service;
+use support::time::with_timeout;
+use support::worker::Worker;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{Fixture, LEASE};
 use crate::scenarios::run_fault_scenarios;
-use crate::support::fence::Fence;
-use crate::support::progress::Progress;
-use crate::support::resp::Connection;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
-use crate::support::worker::Worker;
 use crate::{MILLI, Result};
 
 #[test]

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
+use support::cluster::Cluster;
+use support::progress::Progress;
+use support::time::{eventually, with_timeout, with_timeout_after};
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::support::cluster::Cluster;
-use crate::support::progress::Progress;
-use crate::support::time::{eventually, with_timeout, with_timeout_after};
 use crate::{MILLI, Result};
 
 /// In a new cluster of three, the first node stores every name with this hash tag.

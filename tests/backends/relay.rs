@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::wait_until_no_locks;
 use lockwright::Client;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::Result;
-use crate::clients::wait_until_no_locks;
 
 /// Listens on a free port, which it returns, until the runtime shuts down. `serve` receives each
 /// client's connection, and a new one to the server.

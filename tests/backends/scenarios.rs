@@ -1,17 +1,19 @@
 //! Fault scenarios shared between backends.
 
+use client_support::clients::{
+    assert_stale_holder_is_fenced, wait_for_waiters, wait_until_no_locks,
+};
 use futures_util::future::join_all;
 use lockwright::{Client, Guard, LockError};
+use support::fence::Fence;
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::time::{with_timeout, within};
+use support::worker;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
-use crate::clients::{assert_stale_holder_is_fenced, wait_for_waiters, wait_until_no_locks};
 use crate::harness::{Fixture, LEASE, PROCESSES, PROGRESS_INTERVAL, handoffs, run_worker};
-use crate::support::fence::Fence;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::time::{with_timeout, within};
-use crate::support::worker;
 use crate::{MILLI, Result};
 
 /// Runs the scenarios that every backend must pass, in sequence on one server.

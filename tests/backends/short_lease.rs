@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use lockwright::Client;
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::slow_link::SlowLink;
+use support::time::with_timeout;
 use tokio::time::timeout;
 
 use crate::Result;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::slow_link::SlowLink;
-use crate::support::time::with_timeout;
 
 /// Shorter than the response timeout of the client's own lease.
 const SHORT_LEASE: Duration = Duration::from_secs(9);

@@ -19,8 +19,6 @@
 use std::time::Duration;
 
 mod checker;
-#[path = "../support/clients.rs"]
-mod clients;
 mod deployments;
 mod history;
 mod network;
@@ -29,8 +27,6 @@ mod partitions;
 mod resource;
 mod schedule;
 mod supervisor;
-#[path = "../support/mod.rs"]
-mod support;
 mod workload;
 
 const MILLI: Duration = Duration::from_millis(1);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use support::proxy::Direction::{self, ToClient, ToServer};
+use support::proxy::Proxy;
 use tokio::time::sleep;
 
-use crate::support::proxy::Direction::{self, ToClient, ToServer};
-use crate::support::proxy::Proxy;
 use crate::{MILLI, WORKERS};
 
 /// A proxy from each worker to each server, so that one worker can be partitioned.

@@ -6,18 +6,18 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_until_no_locks;
 use fastrand::Rng;
+use support::time::with_timeout;
+use support::worker::{self, Worker};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use crate::clients::wait_until_no_locks;
 use crate::deployments::Deployment;
 use crate::history::{Actor, History, now};
 use crate::resource::Resource;
 use crate::schedule::{self, Fault, Round, Target, Timing};
-use crate::support::time::with_timeout;
-use crate::support::worker::{self, Worker};
 use crate::workload::{self, DIRECTED_TASK, Pace, WorkerConfig};
 use crate::{LEASE, MILLI, TASKS, WORKERS, checker};
 

@@ -6,11 +6,11 @@ use fastrand::Rng;
 use futures_util::future::try_join_all;
 use lockwright::{Cache, Client, Guard, LoadError, Lock, LockError};
 use serde::{Deserialize, Serialize};
+use support::worker;
 use tokio::time::{sleep, timeout};
 
 use crate::history::{Actor, CachedRead, CompletedSlot, Hold, Mode, Timestamp, now};
 use crate::resource::Connection;
-use crate::support::worker;
 use crate::{LEASE, MILLI, TASKS, WORKERS};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];

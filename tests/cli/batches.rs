@@ -2,16 +2,16 @@
 
 use std::ops::Range;
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, Guard, LockError};
+use support::time::with_timeout;
 use tokio::spawn;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
 use crate::harness::terminal::Terminal;
 use crate::ls::{list, rows};
-use crate::support::time::with_timeout;
 
 const ROW_COUNT: &str = "document.querySelectorAll('#list .row').length";
 

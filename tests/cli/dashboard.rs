@@ -4,9 +4,14 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
 use serde_json::{Value, json};
+use support::http::{JSON, request};
+use support::sentinel::Group;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::process::Command;
 use tokio::spawn;
 use tokio::sync::Barrier;
@@ -14,13 +19,8 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, timeout};
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::harness::browser::Browser;
-use crate::harness::http::{JSON, request};
 use crate::harness::{Fixture, PROGRAM, Running, closed_port};
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 /// Lock names are untrusted input.
 const MARKUP_NAME: &str = "<img src=x>";
@@ -237,10 +237,11 @@ async fn names_the_client_of_each_owner_and_leaves_caches_out_of_waits() -> Resu
 #[tokio::test]
 #[ignore = "needs ZooKeeper"]
 async fn releases_a_lock_on_a_backend_without_leases() -> Result {
-    let server = crate::support::service::Service::zookeeper();
+    let server = support::service::Service::zookeeper();
     // A new JVM is slow to answer beside a browser that is starting.
     let client =
-        crate::clients::connect_patiently(Client::connect(server.url()).name("report")).await;
+        client_support::clients::connect_patiently(Client::connect(server.url()).name("report"))
+            .await;
     let guard = client.lock("export").await?;
     let dashboard = Dashboard::start(&server.url()).await?;
     let browser = dashboard.open("/#/export").await?;

@@ -1,14 +1,14 @@
 //! `lockwright doctor` gives up at once on a refused connection, but not while another host listens.
 
 use lockwright::{Client, cli_support};
+use support::cluster::Cluster;
+use support::proxy::Proxy;
+use support::sentinel::Sentinel;
+use support::server::Server;
+use support::time::with_timeout;
 use tokio::time::timeout;
 
 use crate::harness::closed_port;
-use crate::support::cluster::Cluster;
-use crate::support::proxy::Proxy;
-use crate::support::sentinel::Sentinel;
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// Connects as `doctor` does. Until `recover` is called, the attempt must continue.
@@ -83,7 +83,7 @@ macro_rules! service_test {
         #[tokio::test]
         #[ignore = $needs]
         async fn $backend() -> Result {
-            let server = crate::support::service::Service::$backend();
+            let server = support::service::Service::$backend();
             let host = format!("127.0.0.1:{}", server.port());
             let url = server.url().replace(&host, "HOSTS");
             assert_connects_beside_a_dead_host(&url, &[server.port()]).await

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::time::{with_timeout, within};
 use tokio::sync::{Barrier, oneshot};
 use tokio::task::{JoinHandle, JoinSet, spawn};
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
 use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
 use crate::ls::list;
 use crate::optional_reads::old_hold;
-use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result};
 
 const NAMES: [&str; 3] = ["order", "stock", "invoice"];

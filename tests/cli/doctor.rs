@@ -1,19 +1,19 @@
 //! `lockwright doctor`.
 
+use client_support::clients::wait_until_no_locks;
 use futures_util::future::try_join_all;
 use lockwright::Client;
 use serde_json::Value;
+use support::cluster::Cluster;
+use support::proxy::Proxy;
+use support::sentinel::{Sentinel, start_primary, start_replica, wait_for_replicas};
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::Result;
-use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
-use crate::support::cluster::Cluster;
-use crate::support::proxy::Proxy;
-use crate::support::sentinel::{Sentinel, start_primary, start_replica, wait_for_replicas};
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -205,7 +205,7 @@ async fn fails_without_any_one_of_the_required_commands() -> Result {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn passes_the_other_backends_and_leaves_no_locks() -> Result {
-    use crate::support::service::Service;
+    use support::service::Service;
 
     let fixture = Fixture::new().await?;
     for start in [

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, LockError};
 use serde_json::Value;
+use support::time::with_timeout;
 use tokio::sync::Barrier;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::harness::Fixture;
 use crate::harness::terminal::{CTRL_C, Terminal};
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs Redis"]

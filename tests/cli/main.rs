@@ -3,11 +3,7 @@
 
 use std::time::Duration;
 
-#[path = "../support/clients.rs"]
-mod clients;
 mod harness;
-#[path = "../support/mod.rs"]
-mod support;
 
 mod batches;
 mod dashboard;

@@ -1,8 +1,9 @@
 //! What the output says about a mistake or an incident.
 
+use support::time::{TEST_TIMEOUT, within};
+
 use crate::Result;
 use crate::harness::{Fixture, Outcome};
-use crate::support::time::{TEST_TIMEOUT, within};
 
 #[tokio::test]
 #[ignore = "needs Redis"]

@@ -2,15 +2,15 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, Guard};
+use support::proxy::{Fault, Proxy};
+use support::time::{with_timeout, within};
 use tokio::spawn;
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::Fixture;
 use crate::ls::list;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result};
 
 const RECORD: &str = ":slot}:fenced";

@@ -83,7 +83,7 @@ async fn rejects_the_memory_backend_in_any_spelling() -> Result {
 #[ignore = "needs ZooKeeper"]
 async fn rejects_unsupported_options_before_the_command_starts() -> Result {
     let fixture = Fixture::new().await?;
-    let zookeeper = crate::support::service::Service::zookeeper();
+    let zookeeper = support::service::Service::zookeeper();
     let redisson = fixture.server.url().replace("redis:", "redisson:");
     for (url, option) in [(zookeeper.url(), "--keep 1h"), (redisson, "--permits 2")] {
         let outcome = fixture.run(&format!("run --url {url} {option} a -- echo ran")).await?;
@@ -127,7 +127,7 @@ async fn never_prints_the_control_characters_of_a_name() -> Result {
 #[ignore = "needs ZooKeeper"]
 async fn write_lock_excludes_readers() -> Result {
     let fixture = Fixture::new().await?;
-    let zookeeper = crate::support::service::Service::zookeeper();
+    let zookeeper = support::service::Service::zookeeper();
     let redisson = fixture.server.url().replace("redis:", "redisson:");
     for url in [zookeeper.url(), redisson, fixture.server.url()] {
         let reader = lockwright::Client::connect(&url).await?.rw_lock("a").read().await?;

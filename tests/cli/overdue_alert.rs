@@ -5,11 +5,11 @@ use std::process::Stdio;
 use std::time::UNIX_EPOCH;
 
 use anyhow::Context;
+use support::proxy::Proxy;
 use tokio::process::Command;
 
 use crate::harness::{Fixture, Outcome, PROGRAM};
 use crate::slots::complete;
-use crate::support::proxy::Proxy;
 use crate::{MILLI, Result};
 
 const HOUR: u64 = 3600;

@@ -1,7 +1,8 @@
 //! `lockwright release`.
 
+use client_support::clients::wait_until_no_locks;
+
 use crate::Result;
-use crate::clients::wait_until_no_locks;
 use crate::harness::Fixture;
 use crate::harness::terminal::Terminal;
 

@@ -2,15 +2,15 @@
 
 use std::process::Stdio;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use support::time::{eventually, with_timeout};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::terminal::{CTRL_C, Terminal};
 use crate::harness::{Fixture, LEASE, Outcome, PROGRAM, Running, closed_port};
-use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
 #[ignore = "needs Redis"]

@@ -2,13 +2,13 @@
 
 use std::process::Stdio;
 
+use client_support::clients::wait_until_no_locks;
 use lockwright::Owner;
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::Result;
-use crate::clients::wait_until_no_locks;
 use crate::harness::{Fixture, Outcome, PROGRAM, Running};
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs Redis"]

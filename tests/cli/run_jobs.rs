@@ -1,7 +1,8 @@
 //! `lockwright run` as a job runner: fair queues, labels and schedule slots.
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+
 use crate::Result;
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{Fixture, Outcome, PROGRAM};
 
 #[tokio::test]

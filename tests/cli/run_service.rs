@@ -3,12 +3,12 @@
 use std::process::Stdio;
 
 use anyhow::Context;
+use client_support::clients::wait_until_no_locks;
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use crate::Result;
-use crate::clients::wait_until_no_locks;
 use crate::harness::{Fixture, Running};
-use crate::support::time::with_timeout;
 
 const UNIT: &str = include_str!("../../deploy/lockwright-runner.service");
 

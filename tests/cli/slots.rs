@@ -7,14 +7,14 @@ use std::process::Stdio;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
+use client_support::clients::wait_for_waiters;
 use lockwright::Client;
 use serde_json::{Value, json};
+use support::cluster::Cluster;
 use tokio::process::Command;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::harness::{Fixture, Outcome, PROGRAM};
-use crate::support::cluster::Cluster;
 
 /// Writes a record as any build would for this number of Unix seconds.
 pub async fn complete(client: &Client, job: &str, seconds: u64) -> Result {
@@ -309,7 +309,7 @@ macro_rules! on_service {
         #[tokio::test]
         #[ignore = $reason]
         async fn $test() -> Result {
-            let service = crate::support::service::Service::$service();
+            let service = support::service::Service::$service();
             records_are_listed_and_reset(&service.url()).await
         }
     };
@@ -377,6 +377,6 @@ async fn deleted_job_is_no_longer_listed() -> Result {
 #[tokio::test]
 #[ignore = "needs Redis and etcd"]
 async fn deleted_job_is_no_longer_listed_on_etcd() -> Result {
-    let etcd = crate::support::service::Service::etcd();
+    let etcd = support::service::Service::etcd();
     assert_record_can_be_deleted(&Fixture::new().await?, &etcd.url()).await
 }

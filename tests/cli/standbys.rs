@@ -3,19 +3,19 @@
 use std::future::pending;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, Guard};
+use support::proxy::{Fault, Proxy};
+use support::time::within;
 use tokio::spawn;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
 use crate::ls::{list, rows};
 use crate::slots::complete;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::time::within;
 
 const DAY: u64 = 24 * 60 * 60;
 const LEASE: Duration = Duration::from_secs(30);

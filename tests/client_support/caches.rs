@@ -1,5 +1,4 @@
 //! What the tests of caches share. Those that need no server run in virtual time.
-#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::future::ready;
 use std::sync::Arc;

@@ -1,16 +1,14 @@
 //! Wait conditions and assertions that use a lockwright [`Client`].
-#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use lockwright::{Client, Connect, Guard, Lost};
+use support::fence::{Fence, Writer};
+use support::progress::count_reaches;
+use support::time::{TEST_TIMEOUT, with_timeout};
+use support::worker::Worker;
 use tokio::time::Instant;
-
-use super::support::fence::{Fence, Writer};
-use super::support::progress::count_reaches;
-use super::support::time::{TEST_TIMEOUT, with_timeout};
-use super::support::worker::Worker;
 
 /// Connects a client whose `unavailable_after` is too short for a handshake on a busy machine.
 pub async fn connect_patiently(connect: Connect) -> Client {
@@ -36,10 +34,11 @@ pub async fn wait_for_all_servers(client: &Client) -> anyhow::Result<()> {
 }
 
 /// [`wait_for_waiters()`] for a client of any build. Each build has its own `Client` type.
+#[macro_export]
 macro_rules! wait_for_waiters {
     ($client:expr, $name:expr, $count:expr) => {{
         use std::cmp::Reverse;
-        $crate::support::progress::count_reaches("the expected waiters", Reverse(0), async || {
+        support::progress::count_reaches("the expected waiters", Reverse(0), async || {
             let locks = $client.inspect($name).await.expect("inspect locks");
             let waiters: usize = locks.iter().map(|lock| lock.waiters.len()).sum();
             Reverse(waiters.abs_diff($count))

@@ -1,5 +1,4 @@
 //! The backend handle that every conformance case receives, and helpers for tests that use one.
-#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -7,15 +6,15 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Client, Connect, Guard, Lock, LockError};
+use support::cluster::Cluster;
+use support::redlock::Quorum;
+use support::sentinel::Group;
+use support::server::Server;
+use support::service::Service;
 use tokio::task::JoinHandle;
 
 use crate::SECOND;
 use crate::clients::wait_for_all_servers;
-use crate::support::cluster::Cluster;
-use crate::support::redlock::Quorum;
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::service::Service;
 
 /// An isolated backend for one case: a dedicated server, or a namespace on a shared one.
 pub enum Backend {

@@ -1,16 +1,15 @@
 //! Cuts one client off from its servers, for the tests of `fail_fast`.
-#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockwright::{Client, Faults, LockError};
+use support::proxy::Proxy;
+use support::redlock::voting_order;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
 use crate::harness::Backend;
-use crate::support::proxy::Proxy;
-use crate::support::redlock::voting_order;
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result};
 
 /// A client that would otherwise wait out any outage, and the means to cause one.

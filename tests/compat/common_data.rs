@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use lockwright::{Client, LockError};
-
-use crate::support::time::with_timeout;
+use support::time::with_timeout;
 
 pub const HOUR: Duration = Duration::from_secs(3600);
 pub const VALUE: &str = "11 pairs, ü";

@@ -3,16 +3,14 @@
 //! [`rolling_upgrade`] runs two builds side by side. [`stored_data`] opens what a release has left
 //! on the server. Most other files are scenarios that `rolling_upgrade` includes once per release.
 
-#[macro_use]
-#[path = "../support/clients.rs"]
-mod clients;
+#[macro_use(wait_for_waiters)]
+extern crate client_support;
+
 #[macro_use]
 mod common_data;
 #[macro_use]
 mod directions;
 mod shared_servers;
-#[path = "../support/mod.rs"]
-mod support;
 
 /// Defines a test for each backend, which passes `run` the URL of an empty server, database or path.
 macro_rules! on_backends {
@@ -23,11 +21,11 @@ macro_rules! on_backends {
         })+
     };
     (@run redis) => {{
-        let server = crate::support::server::Server::start();
+        let server = support::server::Server::start();
         run(&server.url()).await
     }};
     (@run redis_tls) => {{
-        use crate::support::{server, tls};
+        use support::{server, tls};
         let (authority, port) = (tls::CertificateAuthority::new(), server::free_port());
         let arguments = tls::server_arguments(&authority, port, "server");
         let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
@@ -37,11 +35,11 @@ macro_rules! on_backends {
         run(&format!("rediss://127.0.0.1:{port}?ca={ca}&cert={cert}&key={key}")).await
     }};
     (@run redis_cluster) => {{
-        let cluster = crate::support::cluster::Cluster::start(3, 0).await;
+        let cluster = support::cluster::Cluster::start(3, 0).await;
         run(&cluster.url()).await
     }};
     (@run redisson_cluster) => {{
-        let cluster = crate::support::cluster::Cluster::start(3, 0).await;
+        let cluster = support::cluster::Cluster::start(3, 0).await;
         run(&cluster.redisson_url()).await
     }};
     (@run postgres) => {
@@ -64,7 +62,7 @@ macro_rules! on_backends {
         run(&crate::shared_servers::new_zookeeper_url()).await
     };
     (@run $service:ident) => {{
-        let server = crate::support::service::Service::$service();
+        let server = support::service::Service::$service();
         run(&server.url()).await
     }};
 }

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use support::logs;
+use support::time::within;
 use tokio::sync::Barrier;
 use tokio::time::sleep;
-
-use crate::support::logs;
-use crate::support::time::within;
 
 fn warnings() -> Vec<String> {
     let mut lines = logs::thread_lines();

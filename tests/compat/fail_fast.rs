@@ -5,9 +5,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-
-use crate::support::proxy::Proxy;
-use crate::support::time::with_timeout;
+use support::proxy::Proxy;
+use support::time::with_timeout;
 
 /// The tickets outlast the test, so only a release removes them.
 const LEASE: Duration = Duration::from_secs(300);

@@ -1,8 +1,8 @@
 // One build writes on a deposed primary, while the other caches on the new one. Included by
 // `rolling_upgrade.rs`, which defines `writing_build` and `reading_build`.
 
-use crate::support::failover::{Failover, Route};
-use crate::support::time::eventually;
+use support::failover::{Failover, Route};
+use support::time::eventually;
 
 pub async fn run(route: Route) -> anyhow::Result<()> {
     let mut servers = Failover::start(route).await;

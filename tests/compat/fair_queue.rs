@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use support::progress::try_join_steadily;
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use self::Build::{Current, Released};
-use crate::support::progress::try_join_steadily;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 const RUNNERS: usize = 4;
 const JOBS_PER_RUNNER: usize = 2;

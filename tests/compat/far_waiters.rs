@@ -5,11 +5,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use support::long_queue::{Activity, add_crashed_waiters};
+use support::server::Server;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::sync::watch;
-
-use crate::support::long_queue::{Activity, add_crashed_waiters};
-use crate::support::server::Server;
-use crate::support::time::{with_timeout, with_timeout_after};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn far_waiters_acquire_in_order() -> Result<()> {

@@ -1,22 +1,20 @@
 //! The tests that need the ZooKeeper client of 0.1.0-first. `first_zookeeper/Cargo.toml` says why
 //! they are a package of their own.
 
-#[macro_use]
-#[path = "../support/clients.rs"]
-mod clients;
+#[macro_use(wait_for_waiters)]
+extern crate client_support;
+
 #[macro_use]
 mod common_data;
 #[macro_use]
 mod directions;
-#[path = "../support/mod.rs"]
-mod support;
 
 use anyhow::Result;
 use lockwright::Client;
+use support::service::{Service, zookeeper_shell};
+use support::time::with_timeout;
 
 use crate::common_data::*;
-use crate::support::service::{Service, zookeeper_shell};
-use crate::support::time::with_timeout;
 
 both_directions!(common, v0_1_0_first, "scenarios.rs");
 

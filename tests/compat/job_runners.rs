@@ -2,8 +2,7 @@
 // `rolling_upgrade.rs`, which defines `released`.
 
 use anyhow::{Context, Result};
-
-use crate::support::time::with_timeout;
+use support::time::with_timeout;
 
 async fn run(url: &str) -> Result<()> {
     let old = released::Client::connect(url).await?;

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::time::with_timeout;
+use support::proxy::{Fault, Proxy};
+use support::time::with_timeout;
 
 /// The receipt outlasts the test, and so does the writer's patience.
 const OPTIONS: &str = "lease=60s&unavailable_after=60s";

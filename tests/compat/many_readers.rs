@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
+use support::progress::{count_reaches, while_rising};
+use support::server::Server;
+use support::time::with_timeout;
 use tokio::time::sleep;
-
-use crate::support::progress::{count_reaches, while_rising};
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 
 /// More than the script needs to write a summary.
 const READERS_PER_BUILD: usize = 12;

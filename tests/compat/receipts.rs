@@ -2,8 +2,7 @@
 // defines `released`.
 
 use anyhow::{Result, ensure};
-
-use crate::support::time::with_timeout;
+use support::time::with_timeout;
 
 pub async fn run(url: &str) -> Result<()> {
     let current = lockwright::Client::connect(url).await?;

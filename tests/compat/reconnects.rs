@@ -6,9 +6,8 @@ use std::future::ready;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-
-use crate::support::proxy::Proxy;
-use crate::support::time::with_timeout;
+use support::proxy::Proxy;
+use support::time::with_timeout;
 
 /// The reader outlasts the test, so the writer gets the lock only if the reader releases it.
 const LEASE: Duration = Duration::from_secs(300);

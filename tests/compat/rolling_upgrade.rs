@@ -445,6 +445,6 @@ mod with_0_1_10 {
 
     #[tokio::test]
     async fn failover_of_a_released_writer_behind_a_proxy() -> anyhow::Result<()> {
-        failover_of_a_released_writer::run(crate::support::failover::Route::Proxy).await
+        failover_of_a_released_writer::run(support::failover::Route::Proxy).await
     }
 }

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
+use support::progress::while_rising;
+use support::time::with_timeout;
 use tokio::time::sleep;
-
-use crate::support::progress::while_rising;
-use crate::support::time::with_timeout;
 
 struct Clients {
     first: first_build::Client,

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use second_build::LockError;
-
-use crate::support::time::with_timeout;
+use support::time::with_timeout;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -4,9 +4,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow};
+use support::time::with_timeout;
 use tokio::sync::oneshot;
-
-use crate::support::time::with_timeout;
 
 struct Clients {
     first: first_build::Client,

@@ -5,8 +5,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use anyhow::Result;
-
-use crate::support::time::{eventually, with_timeout};
+use support::time::{eventually, with_timeout};
 
 struct Clients {
     first: first_build::Client,

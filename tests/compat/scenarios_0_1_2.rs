@@ -5,8 +5,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use anyhow::Result;
-
-use crate::support::time::with_timeout;
+use support::time::with_timeout;
 
 /// No stall of the machine ends a cache's lease of this length. etcd and ZooKeeper use the client's.
 const CACHE_LEASE: Duration = Duration::from_secs(300);

@@ -2,8 +2,7 @@
 // `second_build`.
 
 use anyhow::Result;
-
-use crate::support::time::with_timeout;
+use support::time::with_timeout;
 
 /// Each build runs a job with `Guard::call`, and the first hands the lock to the second.
 pub async fn run(url: &str, namespace: &str) -> Result<()> {

@@ -5,10 +5,9 @@ use std::future::ready;
 use std::time::Duration;
 
 use anyhow::Result;
+use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
-
-use crate::support::time::{eventually, with_timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -2,8 +2,7 @@
 // which defines `first_build` and `second_build`.
 
 use anyhow::{Result, ensure};
-
-use crate::support::time::with_timeout;
+use support::time::with_timeout;
 
 pub async fn run(url: &str, namespace: &str) -> Result<()> {
     let first = first_build::Client::connect(url).namespace(namespace).await?;

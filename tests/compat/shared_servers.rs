@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::support::mysql::Admin;
-use crate::support::service::{Service, StaticService};
+use support::mysql::Admin;
+use support::service::{Service, StaticService};
 
 pub static POSTGRES: LazyLock<StaticService> =
     LazyLock::new(|| Service::postgres_with_socket().until_exit());

@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use support::time::with_timeout;
 use tokio::sync::Barrier;
 use tokio::time::sleep;
-
-use crate::support::time::with_timeout;
 
 /// A writer that gets no answer has stepped aside by then, also if it allows for a polling reader.
 const LONGER_THAN_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);

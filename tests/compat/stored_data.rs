@@ -4,14 +4,15 @@
 
 use anyhow::{Context, Result};
 use lockwright::{Client, LockError};
+use support::server::Server;
+use support::time::with_timeout;
 
 use crate::common_data::*;
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 
 mod of_0_1_0_first {
+    use support::service::{Service, zookeeper_shell};
+
     use super::*;
-    use crate::support::service::{Service, zookeeper_shell};
 
     on_backends!(redis, redisson, postgres, etcd); // and `first_zookeeper.rs`
 

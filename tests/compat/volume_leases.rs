@@ -5,10 +5,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use support::proxy::Proxy;
+use support::time::with_timeout;
 use tokio::time::sleep;
-
-use crate::support::proxy::Proxy;
-use crate::support::time::with_timeout;
 
 /// A covered hold has a lease of ten minutes, whatever the cache's own lease.
 const LONGER_THAN_A_PLAIN_LEASE: Duration = Duration::from_secs(300);

@@ -6,10 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use support::time::eventually;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-use crate::support::time::eventually;
 
 const TASKS_PER_CLIENT: usize = 4;
 

@@ -1,11 +1,11 @@
 //! Administration: `inspect` and `force_release`.
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
 use lockwright::{Client, Owner};
+use support::time::{with_timeout, within};
 use tokio::time::{Instant, sleep};
 
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
-use crate::support::time::{with_timeout, within};
 use crate::{Result, SECOND};
 
 pub async fn inspect_lists_holders_and_waiters(backend: &Backend) -> Result {

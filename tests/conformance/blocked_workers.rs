@@ -6,16 +6,16 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Guard};
+use support::time::{with_timeout, with_timeout_after};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{MILLI, Result, SECOND};
 
 /// Timeouts follow the lease, and a server that shares its commits with other cases replies slowly.

@@ -1,9 +1,9 @@
 //! `loaded_after`.
 
+use client_support::caches::{get_or, load_of};
+use client_support::harness::Backend;
 use tokio::time::{Instant, sleep};
 
-use crate::caches::{get_or, load_of};
-use crate::harness::Backend;
 use crate::{MILLI, Result};
 
 pub async fn bound_rejects_only_earlier_loads(backend: &Backend) -> Result {

@@ -4,13 +4,13 @@ use std::future::ready;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use client_support::caches::try_get;
+use client_support::harness::Backend;
 use lockwright::{Cache, Cached, Client};
+use support::time::with_timeout;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::caches::try_get;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result, SECOND};
 
 /// A process that has cached `c:a`, `c:b` and `single`, and whose tasks no longer run.

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use client_support::caches::try_get;
+use client_support::clients::wait_until_no_locks;
+use client_support::harness::Backend;
 use futures_util::future::join_all;
 use lockwright::{Client, LockError};
+use support::time::with_timeout_after;
 use tokio::sync::Barrier;
 
-use crate::caches::try_get;
-use crate::clients::wait_until_no_locks;
-use crate::harness::Backend;
-use crate::support::time::with_timeout_after;
 use crate::{Result, SECOND};
 
 pub async fn writes_that_look_up_each_others_keys_end(backend: &Backend) -> Result {

@@ -1,12 +1,12 @@
 //! How long a cached value lasts, and what frees it.
 
+use client_support::caches::load_of;
+use client_support::clients::wait_until_no_locks;
+use client_support::harness::Backend;
 use lockwright::{LockError, Owner};
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::caches::load_of;
-use crate::clients::wait_until_no_locks;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result, SECOND};
 
 pub async fn write_invalidates_one_key(backend: &Backend) -> Result {

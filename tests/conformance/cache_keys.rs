@@ -1,10 +1,10 @@
 //! Caches with typed keys.
 
+use client_support::caches::{Id, get_or, load_of};
+use client_support::harness::Backend;
 use lockwright::TupleKey;
 
 use crate::Result;
-use crate::caches::{Id, get_or, load_of};
-use crate::harness::Backend;
 
 pub async fn typed_and_untyped_handles_share_locks(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;

@@ -3,13 +3,13 @@
 use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
+use client_support::caches::load_of;
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
 use futures_util::future::try_join_all;
+use support::time::with_timeout;
 use tokio::time::timeout;
 
-use crate::caches::load_of;
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// The waiting writer keeps the value from being cached, but not from being shared.

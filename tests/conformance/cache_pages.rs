@@ -5,14 +5,14 @@ use std::future::ready;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use futures_util::future::try_join_all;
 use lockwright::{Cache, LoadError, LockError, Owner};
+use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 
 use crate::Result;
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::time::{eventually, with_timeout};
 
 /// A table in which every key but `absent` has the same value.
 #[derive(Clone, Default)]

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use client_support::caches::{cached, get_or, load_of, start_refresh};
+use client_support::harness::Backend;
+use support::time::{eventually, with_timeout};
 use tokio::time::sleep;
 
-use crate::caches::{cached, get_or, load_of, start_refresh};
-use crate::harness::Backend;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 pub async fn old_hit_returns_at_once_and_reloads(backend: &Backend) -> Result {

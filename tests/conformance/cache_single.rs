@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 
+use client_support::harness::{Backend, random_duration};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, LockError, Owner};
+use support::progress::while_rising;
+use support::time::with_timeout;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Backend, random_duration};
-use crate::support::progress::while_rising;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result, SECOND};
 
 /// Each read must return a value at least as new as the last write completed before it began.

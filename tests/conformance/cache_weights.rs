@@ -2,10 +2,11 @@
 
 use std::future::ready;
 
+use client_support::caches::load_of;
+use client_support::harness::Backend;
+use support::time::eventually;
+
 use crate::Result;
-use crate::caches::load_of;
-use crate::harness::Backend;
-use crate::support::time::eventually;
 
 pub async fn weight_limit_holds_after_each_lookup(backend: &Backend) -> Result {
     let client = backend.client().await;

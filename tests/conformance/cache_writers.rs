@@ -2,14 +2,14 @@
 
 use std::future::pending;
 
+use client_support::caches::{queue_length, try_get};
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use lockwright::LockError;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::caches::{queue_length, try_get};
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{MILLI, Result, SECOND};
 
 pub async fn parked_lookup_blocks_neither_lookups_nor_writers(backend: &Backend) -> Result {

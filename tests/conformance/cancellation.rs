@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, exclusive_lock, random_duration, spawn_polled};
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock};
+use support::time::{with_timeout, with_timeout_after};
 use tokio::time::{sleep, timeout};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, exclusive_lock, random_duration, spawn_polled};
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{MILLI, Result, SECOND};
 
 /// Cancels every kind of acquire at random moments. No holder or waiter may remain.

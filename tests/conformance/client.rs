@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
+use support::time::with_timeout;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result};
 
 pub async fn close_releases_locks_and_fails_waiters(backend: &Backend) -> Result {

@@ -2,13 +2,13 @@
 
 use std::future::pending;
 
+use client_support::clients::connect_patiently;
+use client_support::harness::Backend;
 use futures_util::FutureExt;
 use lockwright::Client;
+use support::time::with_timeout;
 use tokio::sync::oneshot;
 
-use crate::clients::connect_patiently;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{Result, SECOND};
 
 pub async fn write_that_outlasts_close_is_not_revoked(backend: &Backend) -> Result {

@@ -1,11 +1,11 @@
 //! Passing a held lock to another client.
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use lockwright::{Detached, Lock, LockError, Owner};
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result, SECOND};
 
 pub async fn handle_resumes_once_without_a_gap(backend: &Backend) -> Result {
@@ -126,7 +126,7 @@ pub async fn resumed_lock_belongs_to_its_owner(backend: &Backend) -> Result {
 
 pub async fn resumed_lock_continues_the_local_tokens(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
-    let guard = crate::harness::acquire_by_local_handoff(&one.lock("a")).await?;
+    let guard = client_support::harness::acquire_by_local_handoff(&one.lock("a")).await?;
     let (token, owner) = (guard.token(), Owner::new());
     let handle = guard.detach(HOUR).await?;
     let _resumed = owner.scope(other.resume(&handle)).await?;

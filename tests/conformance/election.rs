@@ -1,11 +1,11 @@
 //! Leader election.
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
 use lockwright::LockError;
+use support::time::with_timeout;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 
 pub async fn observers_follow_the_leader(backend: &Backend) -> Result {
     let [one, other, observer] = backend.clients().await;

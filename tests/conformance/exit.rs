@@ -4,13 +4,13 @@ use std::future::pending;
 use std::sync::mpsc;
 use std::time::Instant;
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
 use lockwright::{Client, LockError, block_on};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
 use crate::{MILLI, Result, SECOND};
 
 /// Returns the names that are held or awaited.

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, SystemTime};
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, spawn_waiter};
+use client_support::outage::{Outage, assert_unavailable, at_once, work};
 use futures_util::FutureExt;
 use lockwright::{Client, Faults, Lock, LockError, Owner};
+use support::proxy::Direction;
+use support::time::{eventually, with_timeout, within};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, spawn_waiter};
-use crate::outage::{Outage, assert_unavailable, at_once, work};
-use crate::support::proxy::Direction;
-use crate::support::time::{eventually, with_timeout, within};
 use crate::{HOUR, MILLI, Result, SECOND};
 
 /// At the default lease.

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
 use lockwright::{Client, Guard, Lock};
+use support::time::with_timeout;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 
 pub async fn waiters_acquire_in_fifo_order(backend: &Backend) -> Result {
     let clients: [Client; 3] = backend.clients().await;

@@ -1,10 +1,10 @@
 //! Fenced values, which reject writes from earlier holders.
 
+use client_support::harness::Backend;
 use lockwright::LockError;
+use support::time::with_timeout;
 
 use crate::Result;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 
 pub async fn stale_token_is_rejected(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use client_support::clients::wait_until_no_locks;
+use client_support::harness::Backend;
 use lockwright::{LockError, Owner};
 
 use crate::Result;
-use crate::clients::wait_until_no_locks;
-use crate::harness::Backend;
 
 /// Separators, escapes and keywords of the storage formats.
 const FRAGMENTS: [&str; 31] = [

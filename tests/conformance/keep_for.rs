@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, spawn_waiter};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{LockError, Owner};
+use support::time::with_timeout;
 use tokio::time::Instant;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, spawn_waiter};
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result, SECOND};
 
 /// The lock is kept for the requested duration, regardless of the remaining lease.

@@ -1,10 +1,10 @@
 //! Labels, which name the job behind a ticket.
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, spawn_waiter};
 use lockwright::{Client, Owner, TicketInfo};
+use support::time::with_timeout;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, spawn_waiter};
-use crate::support::time::with_timeout;
 use crate::{HOUR, Result};
 
 fn labels(tickets: &[TicketInfo]) -> Vec<Option<&str>> {

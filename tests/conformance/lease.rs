@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use client_support::harness::{Backend, spawn_waiter};
 use lockwright::{Client, LockError, Lost};
+use support::time::{with_timeout, with_timeout_after};
 use tokio::time::{Instant, sleep};
 
-use crate::harness::{Backend, spawn_waiter};
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{HOUR, MILLI, Result, SECOND};
 
 /// Runs for a simulated day in memory, to expose drift that accumulates across renewals.
@@ -111,7 +111,7 @@ pub async fn lock_has_its_own_lease(backend: &Backend) -> Result {
     assert!(short.is_held() && long.remaining() > HOUR / 2);
     assert!(client.inspect("a").await?[0].holders[0].left <= Some(3 * SECOND));
 
-    let next = crate::harness::spawn_waiter(client.lock("b").lease(3 * SECOND));
+    let next = client_support::harness::spawn_waiter(client.lock("b").lease(3 * SECOND));
     long.unlock().await?;
     assert!(
         next.await??.remaining() < 3 * SECOND,

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, exclusive_lock, random_duration};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::progress::while_rising;
+use support::time::{TEST_TIMEOUT, with_timeout, within};
 use tokio::time::{Instant, sleep};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, exclusive_lock, random_duration};
-use crate::support::progress::while_rising;
-use crate::support::time::{TEST_TIMEOUT, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 pub async fn held_lock_excludes_other_acquires(backend: &Backend) -> Result {

@@ -9,8 +9,9 @@
 //!
 //! Tests are named `matrix::<backend>::<module>::<case>`.
 
+use support::service::Service;
+
 use crate::runner::{Setup, backend, case_tests};
-use crate::support::service::Service;
 
 /// The direct cases that depend most on how a waiter learns of a handoff.
 macro_rules! queue_cases {

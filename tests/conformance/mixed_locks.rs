@@ -2,13 +2,13 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use lockwright::{Client, Lock, LockError, Owner};
+use support::progress::try_join_steadily;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::progress::try_join_steadily;
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result};
 
 fn admission(client: &Client) -> [Lock; 3] {

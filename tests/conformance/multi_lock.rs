@@ -4,15 +4,15 @@ use std::collections::HashSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, random_duration};
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::progress::Progress;
+use support::progress::try_join_steadily;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, random_duration};
-use crate::support::progress::Progress;
-use crate::support::progress::try_join_steadily;
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{MILLI, Result, SECOND};
 
 pub async fn lock_all_never_deadlocks(backend: &Backend) -> Result {

@@ -1,13 +1,13 @@
 //! How an outage ends the waits of locks without `fail_fast`.
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::{Backend, spawn_waiter};
+use client_support::outage::{Outage, assert_unavailable};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use support::time::{with_timeout, within};
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
-use crate::harness::{Backend, spawn_waiter};
-use crate::outage::{Outage, assert_unavailable};
-use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// Only the oldest of them sends rechecks, so the others have to learn of the outage from it.

@@ -1,11 +1,11 @@
 //! Occupancy queries, partial releases and resizing.
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use lockwright::LockError;
+use support::progress::try_join_steadily;
+use support::time::with_timeout;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::progress::try_join_steadily;
-use crate::support::time::with_timeout;
 use crate::{Result, SECOND};
 
 pub async fn is_locked_reflects_any_holder(backend: &Backend) -> Result {

@@ -2,14 +2,14 @@
 
 use std::cell::Cell;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use futures_util::future::try_join_all;
 use lockwright::{Held, Lock, LockError, Owner};
+use support::progress::while_rising;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::progress::while_rising;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 pub async fn only_the_owner_can_reenter(backend: &Backend) -> Result {
@@ -226,7 +226,7 @@ pub async fn owner_below_a_caller_reenters_from_another_client(backend: &Backend
 pub async fn owner_in_another_client_continues_the_local_tokens(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
     let (lock, owner) = (one.lock("a"), Owner::new());
-    let guard = crate::harness::acquire_by_local_handoff(&lock).await?;
+    let guard = client_support::harness::acquire_by_local_handoff(&lock).await?;
     let expected = can_assign_owner(backend).then_some(guard.token());
     let remote = guard.with(|_| owner.scope(lock.call(|_| other.lock("a").try_lock())));
     assert_eq!(remote.await??.map(|guard| guard.token()), expected);

@@ -2,15 +2,15 @@
 
 use std::sync::{Mutex, Weak};
 
+use client_support::harness::{Backend, Deployment};
 use futures_util::future::LocalBoxFuture;
 use lockwright::{ConnectError, LockError, block_on};
+use support::cluster::Cluster;
+use support::sentinel::Group;
+use support::service::Service;
 use tokio::runtime::Builder;
 
 use crate::Result;
-use crate::harness::{Backend, Deployment};
-use crate::support::cluster::Cluster;
-use crate::support::sentinel::Group;
-use crate::support::service::Service;
 
 /// How a backend is provided to its cases.
 pub enum Setup {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering::SeqCst};
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, random_duration, spawn_polled};
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::progress::Progress;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, random_duration, spawn_polled};
-use crate::support::progress::Progress;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 pub async fn allows_many_readers_or_one_writer(backend: &Backend) -> Result {

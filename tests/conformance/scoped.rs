@@ -4,16 +4,16 @@ use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use futures_util::future::BoxFuture;
 use lockwright::{Lock, LockError, LossReason, WithError, block_on};
+use support::progress::try_join_steadily;
+use support::time::with_timeout;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::progress::try_join_steadily;
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result};
 
 /// Returns the token of each level, alternating between `with` and `Guard::run`.

@@ -2,13 +2,13 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering::SeqCst};
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, random_duration};
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
+use support::progress::Progress;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, random_duration};
-use crate::support::progress::Progress;
 use crate::{MILLI, Result};
 
 pub async fn limits_concurrent_holders(backend: &Backend) -> Result {

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::Backend;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock, LockError, Owner};
+use support::time::with_timeout;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result};
 
 fn month(number: u32) -> SystemTime {

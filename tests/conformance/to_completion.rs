@@ -4,16 +4,16 @@ use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering::SeqCst};
 
+use client_support::caches::load_of;
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use client_support::harness::{Backend, acquire_by_local_handoff, spawn_polled};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Guard, Lock, LockError, Owner};
+use support::time::with_timeout;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use crate::caches::load_of;
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::harness::{Backend, acquire_by_local_handoff, spawn_polled};
-use crate::support::time::with_timeout;
 use crate::{Result, SECOND};
 
 pub async fn cancelled_write_leaves_no_stale_value(backend: &Backend) -> Result {

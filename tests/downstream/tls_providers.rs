@@ -7,13 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use lockwright::{Client, block_on};
 use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom, aws_lc_rs};
 
-#[path = "../support/resp.rs"]
-mod resp;
-#[path = "../support/server.rs"]
-mod server;
-#[path = "../support/tls.rs"]
-mod tls;
-
 /// Shows whether a handshake has used the application's provider.
 #[derive(Debug)]
 struct Recording(AtomicBool);

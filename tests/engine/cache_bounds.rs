@@ -1,8 +1,8 @@
 //! `loaded_after`.
 
+use client_support::caches::{get, get_or, setup};
 use tokio::time::{Instant, sleep};
 
-use crate::caches::{get, get_or, setup};
 use crate::{HOUR, MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

@@ -2,14 +2,14 @@
 
 use std::future::ready;
 
+use client_support::caches::{Counter, get, is_timeout, queue_length, setup, timed};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use lockwright::{Cache, LoadError, Lock, LockError, Owner};
+use support::logs;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::caches::{Counter, get, is_timeout, queue_length, setup, timed};
-use crate::support::logs;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

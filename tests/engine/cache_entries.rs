@@ -4,12 +4,12 @@ use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_support::caches::{Counter, get_or, setup};
 use futures_util::FutureExt;
 use lockwright::{Cache, LockError, Owner};
+use support::logs;
 use tokio::time::{Instant, sleep};
 
-use crate::caches::{Counter, get_or, setup};
-use crate::support::logs;
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

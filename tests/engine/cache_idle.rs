@@ -4,12 +4,12 @@ use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use client_support::caches::{cached, get, get_or, load_of, setup, start_refresh, try_get};
+use client_support::clients::wait_until_no_locks;
 use lockwright::Cache;
 use tokio::runtime::Handle;
 use tokio::time::{advance, sleep};
 
-use crate::caches::{cached, get, get_or, load_of, setup, start_refresh, try_get};
-use crate::clients::wait_until_no_locks;
 use crate::{HOUR, MILLI, Result, SECOND};
 
 const LIMIT: Duration = Duration::from_secs(10);

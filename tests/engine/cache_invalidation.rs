@@ -1,9 +1,9 @@
 //! `invalidate_everywhere`, and the write lock of a single value.
 
+use client_support::caches::{cached, get, get_or, load_of, setup, timed};
 use lockwright::{LoadError, LockError};
 use tokio::time::sleep;
 
-use crate::caches::{cached, get, get_or, load_of, setup, timed};
 use crate::{Result, SECOND};
 
 #[tokio::test(start_paused = true)]

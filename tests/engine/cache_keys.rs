@@ -5,10 +5,10 @@ use std::fmt;
 use std::future::ready;
 use std::time::Duration;
 
+use client_support::caches::{Id, get_or, load_of, setup};
 use lockwright::{Client, KeyedCache, LockError};
 
 use crate::Result;
-use crate::caches::{Id, get_or, load_of, setup};
 
 #[tokio::test(start_paused = true)]
 async fn page_loads_and_returns_typed_keys() -> Result {

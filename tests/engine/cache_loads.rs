@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use client_support::caches::{Counter, get, get_or, is_timeout, setup, timed};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
 use lockwright::{LoadError, LockError, Owner};
 use tokio::time::{sleep, timeout};
 
-use crate::caches::{Counter, get, get_or, is_timeout, setup, timed};
 use crate::{HOUR, MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]
@@ -249,7 +249,7 @@ async fn error_of_a_hung_load_names_the_load() -> Result {
     };
     let (lookup, write) = tokio::join!(get(&cache, "a", 1, 3600 * SECOND), write);
     write?.unlock().await?;
-    assert!(crate::caches::is_timeout(&lookup));
+    assert!(client_support::caches::is_timeout(&lookup));
     let message = lookup.unwrap_err().to_string();
     assert!(
         message.starts_with("the load of \"c:a\" was cancelled"),

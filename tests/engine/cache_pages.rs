@@ -2,12 +2,12 @@
 
 use std::future::ready;
 
+use client_support::caches::{Counter, setup, timed};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::LockError;
 use tokio::time::sleep;
 
-use crate::caches::{Counter, setup, timed};
 use crate::{Result, SECOND};
 
 #[tokio::test(start_paused = true)]

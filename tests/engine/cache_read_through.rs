@@ -3,11 +3,11 @@
 use std::future::ready;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
+use client_support::caches::{Counter, get, setup, timed};
 use futures_util::FutureExt;
 use lockwright::LockError;
 use tokio::time::sleep;
 
-use crate::caches::{Counter, get, setup, timed};
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

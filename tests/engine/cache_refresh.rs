@@ -4,18 +4,20 @@ use std::future::{Ready, pending, ready};
 use std::io;
 use std::time::Duration;
 
+use client_support::caches::{
+    Counter, cached, get, get_or, load_of, setup, start_refresh, timed, try_get,
+};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Cache, CallPath, Client, Owner};
+use support::logs;
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::caches::{Counter, cached, get, get_or, load_of, setup, start_refresh, timed, try_get};
-use crate::support::logs;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{HOUR, MILLI, Result, SECOND};
 
 const MINUTE: Duration = Duration::from_secs(60);

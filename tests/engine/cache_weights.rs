@@ -2,11 +2,11 @@
 
 use std::future::ready;
 
+use client_support::caches::{get_or, setup};
+use client_support::harness::Backend;
 use lockwright::{Cache, LockError};
 use tokio::time::sleep;
 
-use crate::caches::{get_or, setup};
-use crate::harness::Backend;
 use crate::{Result, SECOND};
 
 async fn weighted(capacity: usize) -> Cache<u32> {

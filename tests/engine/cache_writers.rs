@@ -2,15 +2,15 @@
 
 use std::future::pending;
 
+use client_support::caches::{get, is_timeout, setup, timed};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::Owner;
+use support::logs;
+use support::time::with_timeout_after;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::caches::{get, is_timeout, setup, timed};
-use crate::support::logs;
-use crate::support::time::with_timeout_after;
 use crate::{HOUR, MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

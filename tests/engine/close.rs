@@ -2,12 +2,12 @@
 
 use std::future::ready;
 
+use client_support::caches::{get, setup, timed};
 use futures_util::FutureExt;
 use lockwright::{Client, LockError};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-use crate::caches::{get, setup, timed};
 use crate::{HOUR, MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

@@ -3,14 +3,14 @@
 use std::future::pending;
 use std::time::SystemTime;
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::{Backend, spawn_polled};
+use client_support::outage::{Outage, assert_unavailable, at_once, work};
 use futures_util::FutureExt;
 use lockwright::{LockError, LossReason, Owner, WithError};
+use support::time::{eventually, with_timeout};
 use tokio::time::{Instant, sleep};
 
-use crate::clients::wait_for_waiters;
-use crate::harness::{Backend, spawn_polled};
-use crate::outage::{Outage, assert_unavailable, at_once, work};
-use crate::support::time::{eventually, with_timeout};
 use crate::{HOUR, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

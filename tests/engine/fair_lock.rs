@@ -1,10 +1,10 @@
 //! Fair locks of every kind: FIFO order and queue positions.
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
+use support::time::with_timeout;
 use tokio::time::Instant;
 
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// The bounds are in virtual time. Waiters that only rechecked periodically would need 3 s.

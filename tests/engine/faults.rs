@@ -2,11 +2,11 @@
 
 use std::future::pending;
 
+use client_support::clients::wait_for_waiters;
+use client_support::harness::Backend;
 use lockwright::{Client, Connect, LockError, LossReason};
 use tokio::time::{Instant, sleep};
 
-use crate::clients::wait_for_waiters;
-use crate::harness::Backend;
 use crate::{Result, SECOND};
 
 fn is_unavailable<T>(result: std::result::Result<T, LockError>) -> bool {

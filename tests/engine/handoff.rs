@@ -1,8 +1,8 @@
 //! The lease after a handoff, observed in paused time.
 
+use client_support::harness::{Backend, spawn_waiter};
 use tokio::time::sleep;
 
-use crate::harness::{Backend, spawn_waiter};
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! Lease renewal, lost locks and `max_hold`.
 
-use crate::harness::Backend;
+use client_support::harness::Backend;
+
 use crate::{MILLI, Result};
 
 #[tokio::test(start_paused = true)]

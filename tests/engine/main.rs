@@ -6,17 +6,6 @@
 
 use std::time::Duration;
 
-#[path = "../support/caches.rs"]
-mod caches;
-#[path = "../support/clients.rs"]
-mod clients;
-#[path = "../support/harness.rs"]
-mod harness;
-#[path = "../support/outage.rs"]
-mod outage;
-#[path = "../support/mod.rs"]
-mod support;
-
 mod cache_bounds;
 mod cache_deadlocks;
 mod cache_entries;

@@ -1,11 +1,11 @@
 //! `Lock::all`: several locks of any kind as one.
 
+use client_support::harness::Backend;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::Lock;
 use tokio::time::sleep;
 
-use crate::harness::Backend;
 use crate::{MILLI, Result};
 
 /// In virtual time, because the order is the client's own.

@@ -1,12 +1,12 @@
 //! How re-entry combines with other features.
 
+use client_support::harness::Backend;
 use futures_util::future::join_all;
 use lockwright::{LockError, Owner, block_on};
+use support::time::with_timeout;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::Backend;
-use crate::support::time::with_timeout;
 use crate::{HOUR, MILLI, Result, SECOND};
 
 #[tokio::test]

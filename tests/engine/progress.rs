@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::future::pending;
 
+use support::progress::{count_reaches, try_join_steadily};
+use support::time::TEST_TIMEOUT;
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::support::progress::{count_reaches, try_join_steadily};
-use crate::support::time::TEST_TIMEOUT;
 
 async fn slow_step(position: u32) -> Result<u32> {
     sleep(TEST_TIMEOUT / 2 * position).await;

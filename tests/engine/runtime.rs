@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use client_support::harness::Backend;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{
     Cached, Client, ConnectError, Fenced, Guard, Lock, LockError, Lost, Owner, RwLock,
 };
+use support::server::Server;
+use support::time::{eventually, within};
 use tokio::time::Instant;
 
-use crate::harness::Backend;
-use crate::support::server::Server;
-use crate::support::time::{eventually, within};
 use crate::{MILLI, Result, SECOND};
 
 #[test]

@@ -3,10 +3,10 @@
 use std::future::{pending, ready};
 use std::time::SystemTime;
 
+use client_support::caches::{setup, timed};
 use lockwright::{LockError, Owner};
 use tokio::time::timeout;
 
-use crate::caches::{setup, timed};
 use crate::{Result, SECOND};
 
 #[tokio::test(start_paused = true)]

@@ -4,13 +4,13 @@ use std::future::{pending, ready};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use client_support::caches::{Counter, get_or, setup};
+use client_support::harness::Backend;
 use futures_util::FutureExt;
 use lockwright::{CallPath, Client, Lock, LockError, Owner};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::caches::{Counter, get_or, setup};
-use crate::harness::Backend;
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(start_paused = true)]

@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 
 use anyhow::Context;
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::http::{JSON, request};
+use support::server::{Server, signal};
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::clients::wait_for_waiters;
-use crate::http::{JSON, request};
-use crate::support::server::{Server, signal};
-use crate::support::time::with_timeout;
 use crate::{Result, command};
 
 mod crashes;

@@ -4,17 +4,17 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 
 use anyhow::Result;
+use support::http::{JSON, request};
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_postgres::NoTls;
 
 use crate::command;
 use crate::failing_booking::{BookingHost, check_every_failure};
-use crate::http::{JSON, request};
 use crate::process::Process;
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 /// Makes each `COMMIT` of a booking wait for the advisory lock that this session takes.
 const BLOCK_COMMITS: &str = "

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, Held, LockError};
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client as Connection, NoTls};
-
-use crate::clients::wait_for_waiters;
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 const SEAT: &str = "seat:1";
 

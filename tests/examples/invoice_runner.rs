@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use lockwright::Client;
+use support::server::Server;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::process::Process;
-use crate::support::server::Server;
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{NAMESPACE, command};
 
 const PERIOD: Duration = Duration::from_secs(60);

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use support::database::{connect, create_database, until_blocked};
+use support::failures::{Failure, Network, run_each};
+use support::service::Service;
+use support::time::with_timeout_after;
 
 use crate::command;
-use crate::database::{connect, create_database, until_blocked};
-use crate::failures::{Failure, Network, run_each};
 use crate::process::Process;
-use crate::support::service::Service;
-use crate::support::time::with_timeout_after;
 
 /// Makes a leader's `INSERT` wait for this session. The example creates that table itself.
 const PAUSE_INSERTS: &str = "

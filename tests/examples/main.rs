@@ -15,22 +15,11 @@ mod axum_service;
 mod axum_handlers;
 #[cfg(all(feature = "cli", feature = "postgres"))]
 mod borrowing_service;
-#[cfg(any(feature = "cli", feature = "postgres"))]
-#[path = "../support/clients.rs"]
-mod clients;
-#[cfg(feature = "postgres")]
-#[path = "../docs/database.rs"]
-mod database;
 #[cfg(all(feature = "cli", feature = "postgres"))]
 #[path = "../docs/web_services/failing_booking.rs"]
 mod failing_booking;
-#[path = "../docs/failures.rs"]
-mod failures;
 #[cfg(feature = "postgres")]
 mod hang_up;
-#[cfg(feature = "cli")]
-#[path = "../cli/harness/http.rs"]
-mod http;
 mod invoice_runner;
 #[cfg(feature = "postgres")]
 mod leader;
@@ -38,8 +27,6 @@ mod locks_first;
 #[cfg(feature = "postgres")]
 mod postgres_cache;
 mod process;
-#[path = "../support/mod.rs"]
-mod support;
 
 #[cfg(feature = "cli")]
 type Result<T = ()> = anyhow::Result<T>;

@@ -1,6 +1,6 @@
 //! The output of the `postgres_cache` example. `tests/docs/caching` runs its code against failures.
 
-use crate::support::service::Service;
+use support::service::Service;
 
 #[test]
 #[ignore = "needs PostgreSQL"]

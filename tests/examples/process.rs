@@ -1,11 +1,10 @@
 //! An example that runs until it is told to stop.
 
 use anyhow::{Context, Result};
+use support::server::signal;
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
-
-use crate::support::server::signal;
-use crate::support::time::with_timeout;
 
 pub struct Process {
     pub child: Child,

@@ -6,8 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::Result;
+use example::{CHILDREN, PATH, SCHEMA, SET_NAME, SET_PATH, Tree};
 use lockwright::{Client, LockError};
 use sqlx::{PgPool, PgTransaction, query, query_scalar, raw_sql};
+use support::server::Server;
+use support::service::Service;
+use support::time::{eventually, with_timeout, with_timeout_after};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -15,28 +19,10 @@ use tokio::task::JoinHandle;
 use tokio::time::error::Elapsed;
 use tokio::time::sleep;
 
-use example::{CHILDREN, PATH, SCHEMA, SET_NAME, SET_PATH, Tree};
-use support::server::Server;
-use support::service::Service;
-use support::time::{eventually, with_timeout, with_timeout_after};
-
 #[allow(dead_code, reason = "`main` runs as a program")]
 #[path = "../../examples/sqlx/folder_tree.rs"]
 mod example;
-#[path = "../docs/failures.rs"]
-mod failures;
 mod rows;
-
-#[path = "../support"]
-#[allow(dead_code, reason = "these tests use a subset of the fixtures")]
-mod support {
-    pub mod frames;
-    pub mod proxy;
-    pub mod resp;
-    pub mod server;
-    pub mod service;
-    pub mod time;
-}
 
 const WRITE_LIMIT: Duration = Duration::from_secs(8);
 const IDLE_LIMIT: Duration = Duration::from_secs(10);

@@ -6,12 +6,12 @@ use anyhow::Result;
 use lockwright::{Client, LockError};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{PgPool, raw_sql};
+use support::failures::{Failure, Network, run_each};
+use support::service::Service;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::time::error::Elapsed;
 
 use crate::example::Tree;
-use crate::failures::{Failure, Network, run_each};
-use crate::support::service::Service;
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{
     BLOCK_COMMIT, BLOCK_DEEPEST_LEVEL, DEEPEST, Fleet, NEW_PATH, OLD_PATH, RENAMED, WRITE_LIMIT,
     rename,

@@ -18,8 +18,6 @@ mod features;
 mod primitives;
 mod signatures;
 mod spawned;
-#[path = "../support/mod.rs"]
-mod support;
 mod v0_1_0;
 mod v0_1_1;
 mod v0_1_10;

@@ -8,10 +8,10 @@ use anyhow::{Result, bail};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::Lock;
+use support::failures::{Failure, run_each};
 use tokio::time::{pause, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::failures::{Failure, run_each};
 use crate::stopping::run;
 use crate::{Job, hosts};
 

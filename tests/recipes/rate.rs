@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Held};
+use support::time::{eventually, with_timeout_after};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::slow_fleet::SlowFleet;
-use crate::support::time::{eventually, with_timeout_after};
 use crate::{Job, hosts};
 
 pub async fn send_limited(client: &Client, request: impl Job) -> Result<()> {

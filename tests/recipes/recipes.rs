@@ -7,8 +7,6 @@ use lockwright::Client;
 
 mod caches;
 mod effects;
-#[path = "../docs/failures.rs"]
-mod failures;
 mod jobs;
 mod loops;
 mod rate;
@@ -16,17 +14,6 @@ mod services;
 mod slow_fleet;
 mod stopping;
 mod triggers;
-
-#[path = "../support"]
-#[allow(dead_code, reason = "these tests use a subset of the fixtures")]
-mod support {
-    pub mod frames;
-    pub mod proxy;
-    pub mod resp;
-    pub mod server;
-    pub mod slow_link;
-    pub mod time;
-}
 
 /// Abbreviates the manual's bounds.
 trait Job: Future<Output = Result<()>> + Send + 'static {}

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::Client;
-
-use crate::support::server::Server;
-use crate::support::slow_link::SlowLink;
+use support::server::Server;
+use support::slow_link::SlowLink;
 
 pub struct SlowFleet {
     /// Their round trips take 50 and 200 ms.

@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::slow_fleet::SlowFleet;
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{Job, hosts};
 
 pub fn trigger_rebuild(client: &Client, job: impl Job) -> JoinHandle<Result<()>> {

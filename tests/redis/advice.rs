@@ -1,9 +1,8 @@
 //! A URL that an error suggests keeps the key format and TLS of the URL that failed.
 
 use lockwright::Client;
-
-use crate::support::sentinel::Sentinel;
-use crate::support::server::Server;
+use support::sentinel::Sentinel;
+use support::server::Server;
 
 /// Asserts that the error contains `expected`, and that each URL in it starts with `family`.
 async fn assert_advice(url: &str, family: &str, expected: &str) {
@@ -57,8 +56,8 @@ async fn advice_keeps_the_redisson_format() {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn advice_keeps_tls() {
-    use crate::support::server::ReservedPort;
-    use crate::support::tls::{CertificateAuthority, server_arguments};
+    use support::server::ReservedPort;
+    use support::tls::{CertificateAuthority, server_arguments};
 
     let authority = CertificateAuthority::new();
     let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"]

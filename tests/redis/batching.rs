@@ -3,18 +3,18 @@
 //! On a single-threaded runtime, the first two of several joined requests are sent alone and the
 //! others form a batch.
 
+use client_support::clients::{connect_patiently, wait_until_no_locks};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Guard, LockError};
+use support::cluster::Cluster;
+use support::progress::Progress;
+use support::proxy::{Direction, Proxy};
+use support::server::Server;
+use support::time::eventually;
 use tokio::time::sleep;
 
-use crate::clients::{connect_patiently, wait_until_no_locks};
 use crate::harness::{command, connect};
-use crate::support::cluster::Cluster;
-use crate::support::progress::Progress;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 /// Acquires the locks `0..count` concurrently.

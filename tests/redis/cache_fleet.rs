@@ -4,12 +4,12 @@ use std::future::ready;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use lockwright::{Cache, Client, LockError};
+use support::sentinel::Sentinel;
+use support::server::Server;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::time::sleep;
 
 use crate::harness::{command, connect};
-use crate::support::sentinel::Sentinel;
-use crate::support::server::Server;
-use crate::support::time::{with_timeout, with_timeout_after};
 use crate::{MILLI, Result, SECOND};
 
 /// Looks up the keys `0..count`, and returns how many of them were loaded by each query.

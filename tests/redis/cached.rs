@@ -2,18 +2,18 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use client_support::clients::{connect_patiently, wait_for_waiters};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
 use lockwright::{Client, LockError};
+use support::cluster::Cluster;
+use support::logs;
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::time::{Instant, sleep};
 
-use crate::clients::{connect_patiently, wait_for_waiters};
 use crate::harness::{command, connect};
-use crate::support::cluster::Cluster;
-use crate::support::logs;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// The replacement server does not know about the cached read, so it admits a writer.

@@ -3,13 +3,13 @@
 use std::pin::pin;
 use std::task::Poll;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use futures_util::future::poll_fn;
+use support::server::Server;
+use support::time::{with_timeout, within};
 use tokio::time::{sleep, timeout};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{MARGIN, connect};
-use crate::support::server::Server;
-use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result};
 
 /// Polls `work` at most `times` times, then drops it.

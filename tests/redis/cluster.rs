@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, ConnectError, Lock, Owner};
+use support::cluster::Cluster;
+use support::resp::Reply;
+use support::server::{Server, free_port};
+use support::time::{eventually, with_timeout};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clients::wait_for_waiters;
-use crate::support::cluster::Cluster;
-use crate::support::resp::Reply;
-use crate::support::server::{Server, free_port};
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// A lock name that hashes to a chosen node of a fresh three-node cluster.
@@ -139,8 +139,8 @@ async fn standalone_server_and_invalid_urls_are_refused() {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn connects_over_tls() -> Result {
-    use crate::support::server::ReservedPort;
-    use crate::support::tls::{CertificateAuthority, server_arguments};
+    use support::server::ReservedPort;
+    use support::tls::{CertificateAuthority, server_arguments};
 
     let authority = CertificateAuthority::new();
     let port = ReservedPort::for_cluster_node().number;

@@ -2,11 +2,11 @@
 
 use futures_util::future::join_all;
 use lockwright::{Client, LockError};
+use support::cluster::Cluster;
+use support::logs;
+use support::time::{eventually, with_timeout};
 
 use crate::Result;
-use crate::support::cluster::Cluster;
-use crate::support::logs;
-use crate::support::time::{eventually, with_timeout};
 
 /// Not lazily, because the handshake in the background would report the outage too.
 async fn connect(cluster: &Cluster) -> Result<Client> {

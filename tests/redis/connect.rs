@@ -4,11 +4,11 @@ use std::process::{Command, Stdio};
 use std::task::Poll;
 
 use lockwright::{Client, ConnectError};
+use support::proxy::Proxy;
+use support::server::{Server, free_port};
+use support::time::{eventually, with_timeout};
 
 use crate::harness::command;
-use crate::support::proxy::Proxy;
-use crate::support::server::{Server, free_port};
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 #[tokio::test]

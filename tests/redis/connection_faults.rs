@@ -4,16 +4,16 @@ use std::io::{Write, read_to_string};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
+use support::proxy::{Direction, Fault, Proxy};
+use support::server::Server;
+use support::slow_link::SlowLink;
+use support::time::{eventually, within};
 use tokio::time::{sleep, timeout};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{ContendedLock, MARGIN, command, connect};
-use crate::support::proxy::{Direction, Fault, Proxy};
-use crate::support::server::Server;
-use crate::support::slow_link::SlowLink;
-use crate::support::time::{eventually, within};
 use crate::{MILLI, Result, SECOND};
 
 /// The server grants the names, but the client never receives the reply.

@@ -6,18 +6,18 @@
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use client_support::clients::wait_until_no_locks;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::cluster::Cluster;
+use support::fence::{Fence, Writer};
+use support::progress::count_reaches;
+use support::server::Server;
+use support::time::with_timeout;
+use support::worker::{self, Worker};
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
-use crate::clients::wait_until_no_locks;
-use crate::support::cluster::Cluster;
-use crate::support::fence::{Fence, Writer};
-use crate::support::progress::count_reaches;
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
-use crate::support::worker::{self, Worker};
 use crate::{MILLI, Result};
 
 /// The lease of the workers that will be killed. On a busy machine, they can also lose a lock.

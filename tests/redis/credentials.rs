@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::wait_until_no_locks;
 use lockwright::{Client, Config, ConnectError, Credentials};
+use support::logs;
+use support::server::Server;
+use support::time::eventually;
 use tokio::runtime::Runtime;
 
-use crate::clients::wait_until_no_locks;
-use crate::support::logs;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 const PASSWORD: &str = "s#e/s@a:m%e?";
@@ -198,8 +198,8 @@ async fn imports_a_fred_config() -> Result {
 async fn imports_the_topology_of_a_fred_config() -> Result {
     use fred::types::config::{Config, ServerConfig};
 
-    let cluster = crate::support::cluster::Cluster::start(3, 0).await;
-    let group = crate::support::sentinel::Group::start(1).await;
+    let cluster = support::cluster::Cluster::start(3, 0).await;
+    let group = support::sentinel::Group::start(1).await;
     let servers = |url: &str| -> Vec<(String, u16)> {
         let hosts = url.split('/').nth(2).unwrap().split(',');
         let parse = |(host, port): (&str, &str)| (host.to_owned(), port.parse().unwrap());

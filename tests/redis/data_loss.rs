@@ -1,13 +1,13 @@
 //! A server that loses its data, or is replaced by one that never had it.
 
+use client_support::clients::wait_until_no_locks;
 use lockwright::{LockError, Lost};
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::with_timeout;
 
 use crate::Result;
-use crate::clients::wait_until_no_locks;
 use crate::harness::{ContendedLock, command, connect};
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]

@@ -1,18 +1,18 @@
 //! The probes of a nested call that is still waiting: what `close` and a narrow ACL do with them.
 
+use client_support::clients::wait_for_waiters;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use lockwright::{Client, Guard, Lock, LockError};
+use support::cluster::Cluster;
+use support::logs;
+use support::progress::count_reaches;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::task::JoinHandle;
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::harness::command;
-use crate::support::cluster::Cluster;
-use crate::support::logs;
-use crate::support::progress::count_reaches;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 /// A call that holds `outer`, waits for `inner` and is no longer polled.
 struct NestedWait {

@@ -1,13 +1,13 @@
 //! Clusters and Sentinel groups that are only partly healthy.
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, ConnectError, LockError};
+use support::cluster::Cluster;
+use support::sentinel::{Sentinel, start_primary, start_replica};
+use support::server::Server;
+use support::time::with_timeout;
 use tokio::time::timeout;
 
-use crate::clients::wait_for_waiters;
-use crate::support::cluster::Cluster;
-use crate::support::sentinel::{Sentinel, start_primary, start_replica};
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::{Result, SECOND};
 
 #[tokio::test]
@@ -141,12 +141,12 @@ async fn sentinel_authentication_errors_name_the_option() {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn stale_sentinel_does_not_hide_an_announced_failover() -> Result {
-    use crate::support::resp::Reply;
-    use crate::support::time::eventually;
+    use support::resp::Reply;
+    use support::time::eventually;
 
     let old = start_primary();
     let new = start_replica(&old);
-    crate::support::sentinel::wait_for_replicas(&old, 1).await;
+    support::sentinel::wait_for_replicas(&old, 1).await;
     let (current, stale) = (monitor(&old, ""), monitor(&old, ""));
     // Cut the stale Sentinel off from the other's announcements.
     for command in ["SUBSCRIBE", "PUBLISH"] {

@@ -1,18 +1,18 @@
 //! `fail_fast` with servers that die or hang. `tests/conformance/fail_fast.rs` has the rules.
 
+use client_support::clients::wait_for_waiters;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock, LockError, LossReason};
+use support::cluster::Cluster;
+use support::proxy::Proxy;
+use support::sentinel::Group;
+use support::server::Server;
+use support::time::{eventually, with_timeout, within};
 use tokio::task::unconstrained;
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::{MARGIN, command};
-use crate::support::cluster::Cluster;
-use crate::support::proxy::Proxy;
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// Without `fail_fast`, this client waits out any outage, and its locks outlast the test.

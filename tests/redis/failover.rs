@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lockwright::{Client, LockError};
+use support::sentinel::Sentinel;
+use support::server::Server;
+use support::time::{eventually, with_timeout, within};
 use tokio::time::sleep;
 
 use crate::harness::{FAILOVER_MARGIN, command};
-use crate::support::sentinel::Sentinel;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// Two primaries that know nothing of each other, as on the two sides of a partition.

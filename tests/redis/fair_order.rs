@@ -7,21 +7,21 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Guard, Lock};
+use support::cluster::Cluster;
+use support::long_queue::QUEUE;
+use support::progress::count_reaches;
+use support::proxy::Proxy;
+use support::sentinel::Group;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::{command, connect};
-use crate::support::cluster::Cluster;
-use crate::support::long_queue::QUEUE;
-use crate::support::progress::count_reaches;
-use crate::support::proxy::Proxy;
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{Result, SECOND};
 
 const JOBS: usize = 24;

@@ -11,14 +11,14 @@ use std::thread;
 
 use futures_util::future::join_all;
 use lockwright::Client;
+use support::progress::count_reaches;
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::eventually;
+use support::worker::{self, Worker};
 use tokio::time::sleep;
 
 use crate::harness::{command, connect};
-use crate::support::progress::count_reaches;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::eventually;
-use crate::support::worker::{self, Worker};
 use crate::{MILLI, Result};
 
 const TEST: &str = "fair_pool::jobs_are_granted_in_queue_order";

@@ -3,12 +3,12 @@
 use std::fmt::Debug;
 
 use lockwright::LockError;
+use support::resp::Reply;
+use support::server::Server;
+use support::time::with_timeout;
 
 use crate::Result;
 use crate::harness::{command, connect, redisson_url};
-use crate::support::resp::Reply;
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 
 /// Commands that create foreign data. The key goes after the command name.
 const FOREIGN_VALUES: &[&[&str]] = &[

@@ -2,11 +2,11 @@
 //! that on a server that is really full.
 
 use lockwright::{Client, ConnectError, Guard};
+use support::server::Server;
 
 use crate::Result;
 use crate::harness::{command, connect};
 use crate::provider_mock::Provider;
-use crate::support::server::Server;
 
 const OUT_OF_MEMORY: &str = "{err='OOM command not allowed when used memory > maxmemory.'}";
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use lockwright::{Client, LockError};
+use support::proxy::Proxy;
+use support::resp::Reply;
+use support::server::Server;
+use support::time::within;
 use tokio::task::JoinHandle;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
-use crate::support::proxy::Proxy;
-use crate::support::resp::Reply;
-use crate::support::server::Server;
-use crate::support::time::within;
 use crate::{Result, SECOND};
 
 /// Allowance for scheduling delays on a busy machine.

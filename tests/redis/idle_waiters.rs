@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockwright::{Client, Owner};
+use support::cluster::Cluster;
+use support::progress::count_reaches;
+use support::server::Server;
+use support::time::eventually;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::connect;
-use crate::support::cluster::Cluster;
-use crate::support::progress::count_reaches;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 const WAITERS: u64 = 5000;

@@ -1,14 +1,14 @@
 //! Requests that reach the server after their retry, and after later requests.
 
+use client_support::clients::wait_until_no_locks;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock, LockError, Owner};
+use support::proxy::{Fault, Proxy};
+use support::server::Server;
+use support::time::{eventually, within};
 use tokio::time::sleep;
 
-use crate::clients::wait_until_no_locks;
 use crate::harness::{MARGIN, connect};
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::server::Server;
-use crate::support::time::{eventually, within};
 use crate::{MILLI, Result, SECOND};
 
 /// One client behind a proxy, and another that is connected directly.

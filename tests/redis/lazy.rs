@@ -1,12 +1,12 @@
 //! Clients that are created before their server is ready.
 
 use lockwright::{Client, LockError};
+use support::logs;
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::{TEST_TIMEOUT, eventually, with_timeout};
 
 use crate::Result;
-use crate::support::logs;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::{TEST_TIMEOUT, eventually, with_timeout};
 
 fn count_lines(text: &str) -> usize {
     let lines = logs::thread_lines();

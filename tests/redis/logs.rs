@@ -1,13 +1,13 @@
 //! What the client logs about its servers.
 
 use futures_util::future::join_all;
+use support::cluster::Cluster;
+use support::logs;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 
 use crate::Result;
 use crate::harness::{command, connect};
-use crate::support::cluster::Cluster;
-use crate::support::logs;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 fn connection_log() -> Vec<String> {
     let mut lines = logs::thread_lines();

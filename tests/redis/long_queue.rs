@@ -1,14 +1,14 @@
 //! Waiters far back in a queue back off. The simulation's `waiter_backoff` tests check their bounds.
 
 use lockwright::{Client, LockError};
+use support::long_queue::{Activity, QUEUE, add_crashed_waiters};
+use support::progress::count_reaches;
+use support::proxy::{Fault, Proxy};
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 
 use crate::Result;
 use crate::harness::{command, connect};
-use crate::support::long_queue::{Activity, QUEUE, add_crashed_waiters};
-use crate::support::progress::count_reaches;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 /// A client whose commands are counted.
 struct Watched {

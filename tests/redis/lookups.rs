@@ -1,11 +1,11 @@
 //! Looking up one lock never scans the keyspace, even if its name contains `*`.
 
 use lockwright::Client;
+use support::proxy::Proxy;
+use support::server::Server;
 
 use crate::Result;
 use crate::harness::{connect, redisson_url};
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
 
 async fn look_up_a_lock(client: &Client) -> Result {
     let _similar = client.lock("job:1").await?;

@@ -4,16 +4,16 @@ use std::pin::pin;
 
 use futures_util::future::try_join_all;
 use lockwright::{Cache, Client};
+use support::cluster::Cluster;
+use support::failover::{Failover, Route};
+use support::logs;
+use support::proxy::Proxy;
+use support::sentinel::{start_primary, start_replica, wait_for_replicas};
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::time::timeout;
 
 use crate::harness::{command, connect};
-use crate::support::cluster::Cluster;
-use crate::support::failover::{Failover, Route};
-use crate::support::logs;
-use crate::support::proxy::Proxy;
-use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{Result, SECOND};
 
 const OFFSET_QUERY: &str = "INFO replication";

@@ -11,11 +11,7 @@
 
 use std::time::Duration;
 
-#[path = "../support/clients.rs"]
-mod clients;
 mod harness;
-#[path = "../support/mod.rs"]
-mod support;
 
 mod advice;
 mod batching;

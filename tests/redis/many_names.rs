@@ -1,13 +1,13 @@
 //! The cost of `lock_all` and `lock_any` over many names.
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use futures_util::FutureExt;
 use lockwright::Lock;
+use support::progress::while_rising;
+use support::proxy::Proxy;
+use support::server::Server;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::connect;
-use crate::support::progress::while_rising;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
 use crate::{MILLI, Result, SECOND};
 
 fn names(count: usize) -> impl Iterator<Item = String> {

@@ -1,13 +1,13 @@
 //! Deployment conditions: moving endpoints, high latency and unreliable proxies.
 
+use client_support::clients::wait_for_waiters;
 use lockwright::Client;
+use support::proxy::{Direction, Proxy};
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::command;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// Models the failover of a managed service: the old primary becomes a replica but keeps its

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use client_support::clients::{
+    assert_stale_holder_is_fenced, wait_for_waiters, wait_until_no_locks,
+};
 use futures_util::future::try_join_all;
 use lockwright::{Client, Guard, LockError, LockInfo};
+use support::fence::{Fence, Writer};
+use support::server::Server;
+use support::time::{eventually, with_timeout, within};
+use support::worker::{self, Worker};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::clients::{assert_stale_holder_is_fenced, wait_for_waiters, wait_until_no_locks};
-use crate::support::fence::{Fence, Writer};
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout, within};
-use crate::support::worker::{self, Worker};
 use crate::{MILLI, Result};
 
 /// The test that worker processes re-execute.

@@ -6,8 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
 use sha1_smol::Sha1;
-
-use crate::support::server::Server;
+use support::server::Server;
 
 /// Passes each command of a script to `check`, which can return an error message.
 const INTERCEPT_COMMANDS: &str = "

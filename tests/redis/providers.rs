@@ -3,15 +3,15 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use lockwright::{Client, ConnectError, LockError};
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{command, connect, redisson_url};
 use crate::provider_mock::Provider;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{Result, SECOND};
 
 /// Pub/sub is sharded, a script needs a key, and there is no `WAIT`.

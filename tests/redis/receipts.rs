@@ -2,19 +2,19 @@
 
 use std::ops::Range;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError, LossReason};
+use support::cluster::Cluster;
+use support::proxy::{Fault, Proxy};
+use support::sentinel::{Group, start_primary, start_replica, wait_for_replicas};
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::cluster::SlotName;
 use crate::harness::command;
-use crate::support::cluster::Cluster;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::sentinel::{Group, start_primary, start_replica, wait_for_replicas};
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{Result, SECOND};
 
 const FINISH: &str = "\r\nfinish\r\n";

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, Owner};
+use support::proxy::{Fault, Proxy};
+use support::server::Server;
+use support::time::{eventually, with_timeout};
+use support::worker::Worker;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::{command, connect, redisson_url};
 use crate::processes::WORKER_TEST;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
-use crate::support::worker::Worker;
 use crate::{MILLI, Result, SECOND};
 
 async fn start_worker(server: &Server, command: &str) -> Worker {

@@ -8,19 +8,19 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use client_support::clients::{wait_for_all_servers, wait_for_waiters, wait_until_no_locks};
 use futures_util::future::try_join_all;
 use lockwright::{Client, ConnectError, LockError, LossReason, Owner};
+use support::progress::count_reaches;
+use support::proxy::{Direction, Fault, Proxy};
+use support::redlock::{aged_proxy, voting_order};
+use support::server::Server;
+use support::time::{TEST_TIMEOUT, eventually, time_without_stalls, with_timeout, within};
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clients::{wait_for_all_servers, wait_for_waiters, wait_until_no_locks};
-use crate::support::progress::count_reaches;
-use crate::support::proxy::{Direction, Fault, Proxy};
-use crate::support::redlock::{aged_proxy, voting_order};
-use crate::support::server::Server;
-use crate::support::time::{TEST_TIMEOUT, eventually, time_without_stalls, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// For servers that have to be up for one lease. A vote is then valid for less than a second.

@@ -2,10 +2,10 @@
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, Owner};
+use support::server::Server;
+use support::time::eventually;
 use tokio::time::sleep;
 
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{Result, SECOND};
 
 #[tokio::test]

@@ -2,9 +2,9 @@
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lockwright::Client;
+use support::server::Server;
 
 use crate::harness::command;
-use crate::support::server::Server;
 use crate::{Result, SECOND};
 
 #[tokio::test]

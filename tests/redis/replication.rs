@@ -2,16 +2,16 @@
 
 use std::time::SystemTime;
 
+use client_support::clients::{connect_patiently, wait_for_waiters, wait_until_no_locks};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Client, LockError};
+use support::proxy::Proxy;
+use support::sentinel::{start_primary, start_replica, wait_for_replicas};
+use support::time::{eventually, with_timeout, with_timeout_after, within};
 use tokio::task::JoinHandle;
 
-use crate::clients::{connect_patiently, wait_for_waiters, wait_until_no_locks};
 use crate::harness::FAILOVER_MARGIN;
-use crate::support::proxy::Proxy;
-use crate::support::sentinel::{start_primary, start_replica, wait_for_replicas};
-use crate::support::time::{eventually, with_timeout, with_timeout_after, within};
 use crate::{Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,16 +3,16 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use client_support::clients::wait_until_no_locks;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Guard, LockError};
+use support::progress::count_reaches;
+use support::server::Server;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::clients::wait_until_no_locks;
 use crate::harness::{command, connect};
-use crate::support::progress::count_reaches;
-use crate::support::server::Server;
 use crate::{Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

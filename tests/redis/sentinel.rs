@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::{Client, ConnectError, LockError};
+use support::resp::Reply;
+use support::sentinel::{Group, Sentinel};
+use support::server::{Server, free_port};
+use support::time::{eventually, with_timeout, within};
 use tokio::time::{Instant, timeout};
 
-use crate::clients::wait_for_waiters;
 use crate::harness::FAILOVER_MARGIN;
-use crate::support::resp::Reply;
-use crate::support::sentinel::{Group, Sentinel};
-use crate::support::server::{Server, free_port};
-use crate::support::time::{eventually, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// One critical section. Ordered by start time.
@@ -286,7 +286,7 @@ async fn discovery_succeeds_or_explains_the_failure() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn connects_over_tls() -> Result {
-    use crate::support::tls::{CertificateAuthority, server_arguments};
+    use support::tls::{CertificateAuthority, server_arguments};
 
     let (authority, port) = (CertificateAuthority::new(), free_port());
     let arguments = server_arguments(&authority, port, "server");

@@ -2,13 +2,13 @@
 
 use futures_util::future::join_all;
 use lockwright::{Client, LockError};
+use support::logs;
+use support::proxy::{Fault, Proxy};
+use support::sentinel::Sentinel;
+use support::server::Server;
+use support::time::eventually;
 
 use crate::Result;
-use crate::support::logs;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::sentinel::Sentinel;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 
 /// The rules from the manual.
 const MINIMAL_ACL: &str = "user worker on >rose resetchannels &+promoted-slave &+switch-master \

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError, Owner};
+use support::proxy::{Direction, Proxy};
+use support::resp::Reply;
+use support::server::Server;
+use support::time::{eventually, with_timeout, within};
 use tokio::time::{Instant, sleep};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{ContendedLock, MARGIN, command, connect};
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::resp::Reply;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout, within};
 use crate::{MILLI, Result, SECOND};
 
 /// Tasks in the local queue must fail as promptly as the task that sent the request.

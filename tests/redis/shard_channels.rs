@@ -2,15 +2,15 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::join_all;
 use lockwright::{Cached, Client, ConnectError, LockError};
+use support::cluster::Cluster;
+use support::server::free_port;
+use support::time::{eventually, with_timeout};
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::harness::connect;
-use crate::support::cluster::Cluster;
-use crate::support::server::free_port;
-use crate::support::time::{eventually, with_timeout};
 
 /// Both names are in this slot, which the second of two primaries has.
 const SLOT: usize = 15495;

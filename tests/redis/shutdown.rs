@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
+use support::cluster::Cluster;
+use support::proxy::{Direction, Proxy};
+use support::redlock::aged_proxy;
+use support::sentinel::Group;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
 use crate::harness::{command, connect, redisson_url};
-use crate::support::cluster::Cluster;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::redlock::aged_proxy;
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// An in-flight request holds timers of the runtime that polled it.
@@ -252,7 +252,7 @@ fn exit_completes_an_interrupted_close() -> Result {
         anyhow::Ok(())
     })?;
     Runtime::new()?.block_on(async {
-        crate::clients::wait_until_no_locks(&connect(server.url()).await).await;
+        client_support::clients::wait_until_no_locks(&connect(server.url()).await).await;
         Ok(())
     })
 }

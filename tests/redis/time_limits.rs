@@ -2,13 +2,13 @@
 
 use std::net::TcpListener;
 
+use client_support::clients::wait_for_waiters;
 use futures_util::FutureExt;
 use lockwright::{Client, ConnectError, LockError};
+use support::server::Server;
 use tokio::time::Instant;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::connect;
-use crate::support::server::Server;
 use crate::{Result, SECOND};
 
 #[tokio::test]

@@ -1,15 +1,15 @@
 //! The certificates that managed services present.
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, ConnectError};
+use support::logs;
+use support::server::{ReservedPort, Server};
+use support::tls::{CertificateAuthority, server_arguments};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::harness::command;
-use crate::support::logs;
-use crate::support::server::{ReservedPort, Server};
-use crate::support::tls::{CertificateAuthority, server_arguments};
 
 struct TlsServer {
     server: Server,

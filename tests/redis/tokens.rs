@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 use futures_util::future::try_join_all;
 use lockwright::{LockError, Owner};
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::eventually;
 
 use crate::harness::{connect, redisson_url};
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test]

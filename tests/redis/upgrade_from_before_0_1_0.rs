@@ -1,9 +1,9 @@
 //! Fenced values written by commit 3657dff, as described in `CHANGELOG.md`.
 
 use lockwright::{Client, LockError};
+use support::server::Server;
 
 use crate::Result;
-use crate::support::server::Server;
 
 const VALUE: &str = " two lines,\nspaces, a \0 and 日本語 ";
 const WRITERS: &str = "6f1c2a9e-3b7d-4e58-9a41-0c5d8e2f7b63:7";

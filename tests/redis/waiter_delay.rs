@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, Lock};
+use support::server::Server;
+use support::slow_link::SlowLink;
+use support::time::with_timeout;
+use support::worker::Worker;
 use tokio::time::sleep;
 
-use crate::clients::wait_for_waiters;
 use crate::harness::{connect, redisson_url};
 use crate::processes::WORKER_TEST;
-use crate::support::server::Server;
-use crate::support::slow_link::SlowLink;
-use crate::support::time::with_timeout;
-use crate::support::worker::Worker;
 use crate::{MILLI, Result, SECOND};
 
 const LEASE: Duration = Duration::from_secs(3);

@@ -3,13 +3,13 @@
 use std::cell::RefCell;
 use std::thread;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use lockwright::{Client, Guard, block_on};
+use support::server::Server;
+use support::time::eventually;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{command, connect};
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use lockwright::{Client, Lock, LockError};
+use support::logs;
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
 use crate::waiting::warnings;
-use crate::{Result, SECOND, clients, logs};
+use crate::{Result, SECOND, clients};
 
 /// The manual's bound for the warning.
 const BOUND: Duration = Duration::from_secs(15);

@@ -21,10 +21,6 @@ mod sites;
 mod slots;
 mod waiting;
 
-#[path = "../support/logs.rs"]
-#[allow(dead_code, reason = "shared with other test targets")]
-mod logs;
-
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(60 * 60);

@@ -4,10 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use lockwright::{Lock, LockError, Owner};
+use support::logs;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::{HOUR, MILLI, Result, SECOND, clients, logs, poll_once};
+use crate::{HOUR, MILLI, Result, SECOND, clients, poll_once};
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_job_leaks_nothing_and_records_only_finished_work() -> Result {

@@ -5,9 +5,10 @@ use std::cell::{Cell, RefCell};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use lockwright::{CallPath, Client, Owner};
+use support::logs;
 use tokio::time::{sleep, timeout};
 
-use crate::{HOUR, MILLI, Result, SECOND, clients, logs, poll_once};
+use crate::{HOUR, MILLI, Result, SECOND, clients, poll_once};
 
 pub fn warnings() -> Vec<String> {
     let mut lines = logs::thread_lines();

@@ -1,5 +1,4 @@
 //! The PostgreSQL database in which the guides' code keeps its data.
-#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::time::Duration;
 
@@ -7,8 +6,8 @@ use anyhow::{Context, Result};
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls};
 
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
+use crate::service::Service;
+use crate::time::with_timeout;
 
 pub async fn connect(url: &str) -> Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;

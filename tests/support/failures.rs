@@ -2,7 +2,6 @@
 //!
 //! A test passes [`run_each`] a function that handles one [`Failure`]. That function matches on it
 //! without a wildcard, so a new failure does not compile until every page has an answer to it.
-#![allow(dead_code, reason = "each test binary uses a subset of the helpers")]
 
 use std::future::pending;
 use std::thread;
@@ -12,7 +11,7 @@ use anyhow::{Result, bail};
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
-use crate::support::proxy::Proxy;
+use crate::proxy::Proxy;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {

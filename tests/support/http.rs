@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::Result;
-use crate::support::time::{with_timeout, within};
+use crate::time::{with_timeout, within};
 
 pub const JSON: &str = "Content-Type: application/json";
 

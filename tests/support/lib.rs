@@ -8,14 +8,16 @@
 //! [`time`], and for a workload with [`progress`].
 //!
 //! These modules do not use lockwright, so they observe it independently. Helpers that need a
-//! `Client` are in `caches.rs`, `clients.rs`, `harness.rs` and `outage.rs`, which test binaries
-//! include separately.
-#![allow(dead_code, reason = "each test binary uses a subset of the fixtures")]
+//! `Client` are in the crate `client_support`.
 
 pub mod cluster;
+#[cfg(feature = "postgres")]
+pub mod database;
 pub mod failover;
+pub mod failures;
 pub mod fence;
 pub mod frames;
+pub mod http;
 pub mod logs;
 pub mod long_queue;
 #[cfg(feature = "mysql")]

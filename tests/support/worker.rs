@@ -53,7 +53,7 @@ impl Worker {
     }
 
     pub fn java_with_options(jvm_options: &[&str], program: &str, args: &[&str]) -> Self {
-        const JAVA_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/java");
+        const JAVA_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../java");
         static CLASSPATH: LazyLock<String> = LazyLock::new(|| {
             let classpath_file = std::env::current_exe()
                 .expect("path of the test binary")

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use lockwright::Client;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::time::timeout;
 
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// The files in `deploy/` must use exactly the metric names that the library exports.

@@ -1,11 +1,11 @@
 //! Tracing spans and log events.
 
 use lockwright::{Client, LockError, Owner};
+use support::logs;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::logs;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result, SECOND};
 
 /// Returns this thread's captured lines, starting at index `from`.

@@ -5,9 +5,6 @@
 
 use std::time::Duration;
 
-#[path = "../support/mod.rs"]
-mod support;
-
 #[cfg(feature = "prometheus")]
 mod exported_metrics;
 mod logging;

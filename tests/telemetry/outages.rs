@@ -2,12 +2,12 @@
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
+use support::logs;
+use support::proxy::Proxy;
+use support::server::Server;
+use support::time::eventually;
 use tokio::time::sleep;
 
-use crate::support::logs;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::{Result, SECOND, lines_with};
 
 #[tokio::test(start_paused = true)]

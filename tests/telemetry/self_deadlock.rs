@@ -5,11 +5,11 @@ use std::thread;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner, block_on};
+use support::logs;
+use support::server::Server;
 use tokio::sync::Barrier;
 use tokio::time::sleep;
 
-use crate::support::logs;
-use crate::support::server::Server;
 use crate::{MILLI, Result, SECOND};
 
 /// Identifies the warning, both where it is expected and where it must be absent.

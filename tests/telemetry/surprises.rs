@@ -2,9 +2,9 @@
 
 use lockwright::{Client, Config};
 use serde_json::json;
+use support::logs;
 use tokio::time::sleep;
 
-use crate::support::logs;
 use crate::{Result, SECOND, lines_with};
 
 #[tokio::test]

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock};
+use support::logs;
 use tokio::time::sleep;
 
-use crate::support::logs;
 use crate::{MILLI, Result, SECOND, lines_with};
 
 const MESSAGE: &str = "took over a lock";
@@ -104,10 +104,11 @@ async fn takeover_is_counted() -> Result {
 /// Each backend reports a lease in its own way. `tests/cli` covers Redis.
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "postgres"))]
 mod on_servers {
+    use support::proxy::Proxy;
+    use support::service::Service;
+    use support::time::{TEST_TIMEOUT, within};
+
     use super::*;
-    use crate::support::proxy::Proxy;
-    use crate::support::service::Service;
-    use crate::support::time::{TEST_TIMEOUT, within};
 
     async fn assert_takeover_is_logged(server: Service) -> Result {
         let _collecting = logs::collect();

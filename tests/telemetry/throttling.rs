@@ -5,12 +5,12 @@ use std::ops::Range;
 
 use lockwright::{Cache, Client, Config, ConnectError};
 use serde_json::json;
+use support::logs;
+use support::server::Server;
+use support::slow_link::SlowLink;
+use support::time::with_timeout_after;
 use tokio::time::sleep;
 
-use crate::support::logs;
-use crate::support::server::Server;
-use crate::support::slow_link::SlowLink;
-use crate::support::time::with_timeout_after;
 use crate::{MILLI, Result, SECOND, lines_with};
 
 async fn page(cache: Cache<()>, keys: Range<usize>) -> Result {
@@ -57,7 +57,7 @@ async fn lasting_backlog_logs_a_warning_that_names_the_setting() -> Result {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn gauges_show_the_limit_and_the_waiting_lookups() -> Result {
-    use crate::support::time::eventually;
+    use support::time::eventually;
 
     let server = Server::start();
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();

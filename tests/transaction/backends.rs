@@ -5,12 +5,12 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use lockwright::{Client, Lock};
 use sqlx::PgTransaction;
+use support::failover::{Failover, Route};
+use support::redlock::Quorum;
+use support::service::Service;
+use support::time::with_timeout;
 
 use crate::fixture::{Claim, Host, Paused, SECOND, World, increment, version};
-use crate::support::failover::{Failover, Route};
-use crate::support::redlock::Quorum;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]

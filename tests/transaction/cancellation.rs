@@ -8,12 +8,12 @@ use anyhow::Result;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use sqlx::Connection;
+use support::logs;
+use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 
 use crate::fixture::{Claim, Host, SECOND, World, assert_rolled_back, increment, sql};
 use crate::line::Fault;
-use crate::support::logs;
-use crate::support::time::{eventually, with_timeout};
 
 /// A write with a savepoint that fails, and one that succeeds.
 fn write_with_savepoints(host: &Host, id: i64) -> BoxFuture<'static, Result<()>> {

@@ -4,12 +4,12 @@ use std::future::ready;
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
+use support::service::Service;
+use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 
 use crate::fixture::{Claim, Host, SECOND, World, assert_rolled_back, connect, sql, until};
 use crate::line::{Fault, Line};
-use crate::support::service::Service;
-use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]

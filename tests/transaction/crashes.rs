@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use support::time::with_timeout;
+use support::worker::{self, Worker};
 
 use crate::fixture::{Claim, Host, SECOND, World, increment};
-use crate::support::time::with_timeout;
-use crate::support::worker::{self, Worker};
 
 /// In the child process, makes write 1. It waits for a command after its last statement.
 async fn is_worker() -> Result<bool> {

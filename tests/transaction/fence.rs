@@ -5,11 +5,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockwright::{Client, Held};
 use sqlx::{PgTransaction, query, query_scalar};
+use support::time::with_timeout;
 
 use crate::fixture::{
     Claim, Host, Paused, SECOND, World, assert_refused, assert_rolled_back, increment, sql, until,
 };
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]

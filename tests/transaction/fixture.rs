@@ -15,14 +15,14 @@ use lockwright::sql::FencedPool;
 use lockwright::{Client, KeyedCache, Lock, LockError};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{Executor, PgConnection, PgPool, PgTransaction, Postgres, Row, query, query_scalar};
+use support::server::Server;
+use support::service::{Service, StaticService};
+use support::time::with_timeout;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::line::Line;
-use crate::support::server::Server;
-use crate::support::service::{Service, StaticService};
-use crate::support::time::with_timeout;
 
 pub const SECOND: Duration = Duration::from_secs(1);
 

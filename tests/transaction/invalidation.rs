@@ -7,11 +7,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockwright::{CallPath, Client, LockError, Owner};
 use sqlx::PgTransaction;
+use support::logs;
+use support::time::{eventually, with_timeout};
 use tokio::time::timeout;
 
 use crate::fixture::{Claim, Host, Paused, SECOND, World, increment, until, version};
-use crate::support::logs;
-use crate::support::time::{eventually, with_timeout};
 
 const MAX_KEYS: i64 = 65_536;
 

@@ -5,12 +5,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use support::time::with_timeout;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::sleep;
-
-use crate::support::time::with_timeout;
 
 /// What happens to a `COMMIT`.
 #[derive(Clone, Copy, PartialEq, Debug)]

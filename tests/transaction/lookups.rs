@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures_util::FutureExt;
 use sqlx::PgTransaction;
+use support::time::with_timeout;
 
 use crate::fixture::{World, sql, version};
-use crate::support::time::with_timeout;
 
 /// Sets every account's version to 7, runs `lookups`, and rolls back.
 async fn in_failing_work(

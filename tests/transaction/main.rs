@@ -23,6 +23,4 @@ mod nesting;
 mod settings;
 mod shapes;
 mod soak;
-#[path = "../support/mod.rs"]
-mod support;
 mod work;

@@ -3,9 +3,9 @@
 use anyhow::Result;
 use futures_util::FutureExt;
 use lockwright::{CallPath, Lock, Owner};
+use support::time::with_timeout;
 
 use crate::fixture::{World, assert_refused};
-use crate::support::time::with_timeout;
 
 async fn enter(lock: Lock) -> Result<()> {
     with_timeout("a grant or a refusal", lock.call(async |_| Ok(()))).await

@@ -7,10 +7,10 @@ use anyhow::Result;
 use futures_util::future::try_join_all;
 use lockwright::sql::FencedPool;
 use sqlx::{PgPool, query, query_scalar};
+use support::service::Service;
 
 use crate::fixture::{Claim, Host, SECOND, World, assert_refused, connect, sql};
 use crate::line::{Fault, Line};
-use crate::support::service::Service;
 
 const TIMEOUTS: [&str; 3] = [
     "statement_timeout",

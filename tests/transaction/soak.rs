@@ -12,12 +12,12 @@ use fastrand::Rng;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
 use sqlx::{PgTransaction, query, query_as, query_scalar};
+use support::progress::Progress;
+use support::service::Service;
+use support::worker::{self, Worker};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::{Claim, Host, SECOND, World, sql};
-use crate::support::progress::Progress;
-use crate::support::service::Service;
-use crate::support::worker::{self, Worker};
 
 const ACCOUNTS: i64 = 16;
 /// That of `Host::with_short_lease`.

@@ -6,11 +6,11 @@ use anyhow::{Result, anyhow};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError, Owner};
 use sqlx::Connection;
+use support::time::with_timeout;
 
 use crate::fixture::{
     Claim, SECOND, World, assert_refused, assert_rolled_back, increment, lock_error, sql,
 };
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]

@@ -11,9 +11,9 @@ use futures_util::future::try_join_all;
 use lockwright::{Cache, Client, Owner};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
+use support::server::Server;
 
 use crate::Result;
-use crate::support::server::Server;
 use crate::workload::median;
 
 mod hits;

@@ -8,13 +8,13 @@ use std::slice;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use support::cluster::Cluster;
+use support::proxy::Proxy;
+use support::server::Server;
 
 use crate::arrivals::Schedule;
 use crate::report::{Results, Sample};
 use crate::runner::Runner;
-use crate::support::cluster::Cluster;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
 use crate::table::{Comparison, FORMS, Library, Program, ROWS, Row, Target};
 use crate::workload::median;
 
@@ -24,7 +24,6 @@ mod locks;
 mod measure;
 mod report;
 mod runner;
-mod support;
 mod table;
 #[path = "../../workload/mod.rs"]
 mod workload;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use async_trait::async_trait;
+use support::service::Service;
 use tokio_postgres::{Client, NoTls};
 
 use super::{Data, Deployment};
-use crate::support::service::Service;
 use crate::usage::CpuMeter;
 
 pub struct Postgres {

@@ -5,13 +5,13 @@ use std::{fs, slice};
 
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
+use support::cluster::Cluster;
+use support::sentinel::Group;
+use support::server::Server;
+use support::time::eventually;
 use tokio::time::sleep;
 
 use super::{Data, Deployment};
-use crate::support::cluster::Cluster;
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::usage::CpuMeter;
 
 const SHARDS: usize = 3;

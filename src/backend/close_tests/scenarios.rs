@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use support::logs;
+use support::proxy::{Direction, Proxy};
+use support::time::{eventually, with_timeout};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -17,9 +20,6 @@ use crate::backend::policy::ConnectionPolicy;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Cause, Feature, Kind, Operation, Reply, Request, Result,
 };
-use crate::support::logs;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::time::{eventually, with_timeout};
 use crate::url::{BackendKind, Url};
 
 /// Long enough that no hold expires during a test.

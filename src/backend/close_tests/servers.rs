@@ -1,8 +1,9 @@
 //! The deployments that the [scenarios](super::scenarios) run on.
 
+use support::proxy::Proxy;
+use support::service::Service;
+
 use super::scenarios::Deployment;
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
 
 async fn assert_service_closes(service: Service) {
     let proxy = Proxy::to(service.port());
@@ -69,15 +70,16 @@ async fn zookeeper_session_without_holds_is_closed() {
     let _guard = client.lock("a").await.unwrap();
     let before = sessions();
     client.close().await;
-    crate::support::time::eventually("the session to end", || sessions() < before).await;
+    support::time::eventually("the session to end", || sessions() < before).await;
 }
 
 #[cfg(feature = "driver")]
 mod redis {
+    use support::cluster::Cluster;
+    use support::sentinel::Group;
+    use support::server::Server;
+
     use super::*;
-    use crate::support::cluster::Cluster;
-    use crate::support::sentinel::Group;
-    use crate::support::server::Server;
 
     /// `HOSTS` in `url` stands for proxies to the `listed` ports.
     async fn assert_closes(url: &str, listed: &[u16], discovered: &[Server]) {

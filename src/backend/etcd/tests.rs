@@ -1,10 +1,10 @@
 //! Reordered requests and isolated leaders, which the public API cannot produce on demand.
 
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
 use super::*;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 fn connect(server: &Service) -> Result<Etcd, ConnectError> {
     let mut url = Url::parse(&server.url())?;

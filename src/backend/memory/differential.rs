@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use support::{resp, server};
 use tokio::time::{Instant, advance};
 
 use super::{MemoryBackend, Server};
@@ -27,7 +28,6 @@ use crate::protocol::timing::GRACE_PERIOD;
 use crate::protocol::{
     ALL_PERMITS, BackendHandle, Event, Kind, LockInfo, Reply, Request, TicketId, TicketInfo, codec,
 };
-use crate::support::{resp, server};
 
 const LOCKS: usize = 25;
 const STEPS_PER_LOCK: usize = 400;

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use client_support::clients::{connect_patiently, wait_for_waiters};
 use lockwright::{Client, LockError};
+use support::progress::count_reaches;
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::clients::{connect_patiently, wait_for_waiters};
 use crate::harness::LEASE;
-use crate::support::progress::count_reaches;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// Runs the scenarios concurrently, since they mostly wait.

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use lockwright::{Client, Lock, Owner};
+use support::progress::count_reaches;
+use support::time::{TEST_TIMEOUT, with_timeout};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::mass_release::release_in_groups;
-use crate::support::progress::count_reaches;
-use crate::support::time::{TEST_TIMEOUT, with_timeout};
 use crate::{MILLI, Result};
 
 /// Covers two rechecks of every waiter.

@@ -5,15 +5,15 @@ pub mod load;
 pub mod pauses;
 pub mod security;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
+use support::proxy::{Direction, Proxy};
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::LEASE;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// Suspends an acquire at each of its await points until its node has expired, then completes it.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use lockwright::{Client, Lost};
+use support::fence::Fence;
+use support::time::with_timeout;
+use support::worker::Worker;
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::support::fence::Fence;
-use crate::support::time::with_timeout;
-use crate::support::worker::Worker;
 
 /// Pauses a worker that is connected to a follower, lets it acquire a lock, and stops the follower
 /// at once. Asserts that the worker's lease has ended by the time the leader grants the lock again.

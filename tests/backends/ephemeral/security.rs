@@ -26,10 +26,10 @@ pub fn assert_refused<T: Debug>(result: Result<T, LockError>, advice: &str) {
 pub async fn assert_mutual_tls_works(
     scheme: &str,
     port: u16,
-    authority: &crate::support::tls::CertificateAuthority,
+    authority: &support::tls::CertificateAuthority,
 ) -> crate::Result {
-    use crate::support::proxy::Proxy;
-    use crate::support::tls::CertificateAuthority;
+    use support::proxy::Proxy;
+    use support::tls::CertificateAuthority;
 
     let stranger = CertificateAuthority::new();
     let proxy = Proxy::to(port);

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use client_support::clients::wait_for_waiters;
 use lockwright::Client;
 use serde_json::Value;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
 use super::{grant_lease, run};
-use crate::clients::wait_for_waiters;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 const LEASE: Duration = Duration::from_secs(8);

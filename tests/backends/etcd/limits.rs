@@ -4,13 +4,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use lockwright::Client;
+use support::progress::Progress;
+use support::service::Service;
+use support::time::with_timeout;
 
 use super::{metric, run};
 use crate::Result;
 use crate::ephemeral::security::assert_refused;
-use crate::support::progress::Progress;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 /// Writes until the server has reached its quota.
 async fn fill(client: &Client) {
@@ -38,7 +38,7 @@ async fn full_server_does_not_repeat_a_slot() -> Result {
     let first_run = job.call_once(slot, async |_| {
         let repeat = job.call_once(slot, |_| async { Err::<(), _>(LockError::Deadlock) });
         second_run = Some(tokio::spawn(repeat));
-        crate::clients::wait_for_waiters(&client, "job", 1).await;
+        client_support::clients::wait_for_waiters(&client, "job", 1).await;
         fill(&client).await;
         Ok(())
     });

@@ -12,18 +12,18 @@ use std::io::{Write, read_to_string};
 use std::net::TcpStream;
 
 use anyhow::{Context, ensure};
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use lockwright::Client;
+use support::server::signal;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::{Instant, sleep};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::LEASE;
 use crate::scenarios::{
     assert_hold_outlives_acquiring_runtime, assert_locks_survive,
     assert_unclaimed_grant_is_released, run_fault_scenarios,
 };
-use crate::support::server::signal;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 fn etcdctl(server: &Service, args: &[&str]) -> std::process::Command {

@@ -4,6 +4,8 @@ use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
 use tokio::time::sleep;
 
 use super::{grant_lease, run};
@@ -12,8 +14,6 @@ use crate::ephemeral::{
     assert_unresponsive_waiter_expires, next_token,
 };
 use crate::harness::LEASE;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
 use crate::{MILLI, Result};
 
 #[tokio::test]

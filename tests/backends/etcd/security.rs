@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use client_support::clients::wait_for_waiters;
 use lockwright::Client;
+use support::proxy::Proxy;
+use support::service::Service;
+use support::time::{eventually, with_timeout};
+use support::tls::CertificateAuthority;
 use tokio::sync::watch;
 
 use super::run;
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::ephemeral::security::{assert_connect_is_refused, assert_refused};
 use crate::ephemeral::wait_until_accepted;
 use crate::harness::LEASE;
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
-use crate::support::time::{eventually, with_timeout};
-use crate::support::tls::CertificateAuthority;
 
 const FAST_HASH: &str = "--bcrypt-cost=4";
 

@@ -1,11 +1,12 @@
 //! A lease ends before the session does, as the leader sees it.
 
+use support::service::Service;
+use support::worker;
+
 use super::metric;
 use crate::Result;
 use crate::ephemeral::pauses::assert_grant_ends_with_the_session;
 use crate::harness::{LEASE, run_worker};
-use crate::support::service::Service;
-use crate::support::worker;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]

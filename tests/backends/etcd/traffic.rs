@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use lockwright::Client;
+use support::proxy::Proxy;
+use support::service::Service;
 
 use super::metric;
 use crate::Result;
@@ -10,8 +12,6 @@ use crate::ephemeral::connection::{
     assert_follows_the_policy, assert_survives_half_a_lease_offline,
 };
 use crate::ephemeral::load::{Target, assert_idle_waiters_are_quiet, cost_per_lock};
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
 
 fn requests(server: &Service) -> Result<u64> {
     metric(server, "grpc_server_started_total")

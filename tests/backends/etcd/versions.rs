@@ -7,12 +7,12 @@ use std::sync::Mutex;
 
 use lockwright::Client;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::run;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{Result, relay};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,16 +3,16 @@
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
+use client_support::clients::connect_patiently;
 use lockwright::{Client, LockError};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use support::mysql::{Admin, for_server};
+use support::proxy::Proxy;
+use support::service::Service;
+use support::time::{eventually, with_timeout};
 
 use super::{assert_refused, url};
-use crate::clients::connect_patiently;
-use crate::support::mysql::{Admin, for_server};
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,11 +1,11 @@
 //! A request or a sweep that fails does not affect the other requests of its session.
 
 use lockwright::{Client, LockError, Owner};
+use support::mysql::Admin;
+use support::service::Service;
 
 use super::assert_locks_work;
 use crate::Result;
-use crate::support::mysql::Admin;
-use crate::support::service::Service;
 
 #[tokio::test]
 #[ignore = "needs MariaDB"]

@@ -1,14 +1,14 @@
 //! Every Galera node accepts writes, and row locks do not span nodes.
 
 use lockwright::Client;
+use support::logs;
+use support::mysql::Admin;
+use support::proxy::Proxy;
+use support::server::free_port;
+use support::service::Service;
 use tokio::process::Command;
 
 use crate::Result;
-use crate::support::logs;
-use crate::support::mysql::Admin;
-use crate::support::proxy::Proxy;
-use crate::support::server::free_port;
-use crate::support::service::Service;
 
 /// Debian installs it with the MariaDB server.
 const PROVIDER: &str = "/usr/lib/galera/libgalera_smm.so";

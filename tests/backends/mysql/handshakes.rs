@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use lockwright::Client;
+use support::mysql::Admin;
+use support::proxy::Proxy;
+use support::service::Service;
+use support::time::eventually;
+use support::tls::CertificateAuthority;
 use tokio::io::copy;
 
 use super::{assert_locks_work, assert_refused};
-use crate::support::mysql::Admin;
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
-use crate::support::time::eventually;
-use crate::support::tls::CertificateAuthority;
 use crate::{Result, relay};
 
 #[tokio::test]

@@ -16,11 +16,11 @@ mod sockets;
 mod tls;
 
 use lockwright::{Client, ConnectError};
+use support::service::Service;
+use support::time::with_timeout;
 
 use crate::Result;
 use crate::scenarios::run_fault_scenarios;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 #[test]
 #[ignore = "long: run by scripts/nightly services"]
@@ -49,7 +49,7 @@ async fn assert_locks_work(url: &str) -> Result {
     let guard = one.lock(name).await?;
     let token = guard.token();
     let next = tokio::spawn(other.lock(name).lock());
-    crate::clients::wait_for_waiters(&one, name, 1).await;
+    client_support::clients::wait_for_waiters(&one, name, 1).await;
     guard.unlock().await?;
     let next = with_timeout("the handoff", next).await??;
     assert!(next.token() > token);

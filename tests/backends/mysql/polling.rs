@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Owner};
+use support::mysql::Admin;
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::clients::wait_for_waiters;
 use crate::mass_release::release_in_groups;
-use crate::support::mysql::Admin;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,14 +4,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use client_support::clients::wait_until_no_locks;
 use lockwright::Client;
+use support::logs;
+use support::service::Service;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::clients::wait_until_no_locks;
 use crate::relay::FailingProxy;
-use crate::support::logs;
-use crate::support::service::Service;
 use crate::{Result, relay};
 
 const COM_QUERY: u8 = 3;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::proxy::{Fault, Proxy};
+use support::service::Service;
+use support::slow_link::SlowLink;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::service::Service;
-use crate::support::slow_link::SlowLink;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,12 +1,12 @@
 //! Writes that must reach a replica, and `doctor`'s replication checks. Failovers are in `tests/chaos`.
 
 use lockwright::Client;
+use support::mysql::{Admin, for_server};
+use support::proxy::Proxy;
+use support::service::Service;
+use support::time::{eventually, with_timeout};
 use tokio::time::sleep;
 
-use crate::support::mysql::{Admin, for_server};
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 fn semisync_prefix() -> &'static str {

@@ -4,10 +4,10 @@ use std::time::UNIX_EPOCH;
 
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
+use support::mysql::{Admin, for_server};
+use support::service::Service;
 
 use super::{assert_locks_work, assert_refused, url};
-use crate::support::mysql::{Admin, for_server};
-use crate::support::service::Service;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,11 +1,11 @@
 //! Unix sockets.
 
 use lockwright::{Client, ConnectError};
+use support::mysql::Admin;
+use support::service::Service;
 
 use super::{assert_locks_work, assert_refused};
 use crate::Result;
-use crate::support::mysql::Admin;
-use crate::support::service::Service;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs MariaDB"]

@@ -3,12 +3,12 @@
 use std::fs;
 
 use lockwright::Client;
+use support::mysql::Admin;
+use support::service::Service;
+use support::tls::CertificateAuthority;
 
 use super::{assert_locks_work, assert_refused, url};
 use crate::Result;
-use crate::support::mysql::Admin;
-use crate::support::service::Service;
-use crate::support::tls::CertificateAuthority;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs MariaDB"]

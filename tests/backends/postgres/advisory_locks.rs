@@ -1,11 +1,11 @@
 //! What the migration guide tells those who leave PostgreSQL's advisory locks.
 
 use lockwright::{Client, LockError};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client as Session, NoTls};
 
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 const UPDATE: &str = "UPDATE device SET uses = uses + 1";

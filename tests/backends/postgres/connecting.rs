@@ -3,12 +3,12 @@
 use std::net::TcpListener;
 
 use lockwright::{Client, ConnectError};
+use support::progress::try_join_steadily;
+use support::service::Service;
+use support::time::with_timeout;
 
 use super::database::Database;
 use crate::Result;
-use crate::support::progress::try_join_steadily;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]

@@ -5,11 +5,11 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::PathBuf;
 
 use lockwright::Client;
+use support::service::Service;
 use tokio_postgres::NoTls;
 use tokio_postgres::types::FromSqlOwned;
 
 use crate::Result;
-use crate::support::service::Service;
 
 pub const ALL_PERMITS: u32 = 1_000_000_000;
 

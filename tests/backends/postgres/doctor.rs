@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use support::service::Service;
+use support::time::{with_timeout, within};
 use tokio::process::Command;
 
 use super::database::Database;
 use crate::Result;
-use crate::support::service::Service;
-use crate::support::time::{with_timeout, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]

@@ -1,8 +1,9 @@
 //! Grants, renewals and fenced writes commit durably. `tests/chaos` adds failovers.
 
+use client_support::clients::wait_for_waiters;
+use support::time::with_timeout;
+
 use super::database::{Database, session};
-use crate::clients::wait_for_waiters;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// Deferred triggers run at commit, so they see the mode that the commit uses.

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::Client;
+use support::proxy::{Fault, Proxy};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::{Instant, sleep};
 
 use crate::Result;
-use crate::clients::wait_for_waiters;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 /// Behind a queue that stands still, a client has stopped polling after this time.
 pub const POLLING_PERIOD: Duration = Duration::from_secs(8);

@@ -1,11 +1,11 @@
 //! Expired rows, and notifications that a pooler drops.
 
 use lockwright::Client;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
 use super::database::{Database, session};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

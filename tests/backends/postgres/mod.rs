@@ -23,16 +23,16 @@ mod tokens;
 mod transactions;
 mod waiters;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use lockwright::Client;
+use support::fence::{Fence, Writer};
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::time::{with_timeout, within};
 
 pub use self::handoffs::POLLING_PERIOD;
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::RECHECK_ALLOWANCE;
 use crate::scenarios::run_fault_scenarios;
-use crate::support::fence::{Fence, Writer};
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::time::{with_timeout, within};
 use crate::{MILLI, Result};
 
 #[test]

@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::ensure;
+use support::server::{ReservedPort, data_dir, signal};
+use support::service::{find_daemon, unprivileged};
+use support::time::eventually;
 
 use crate::Result;
-use crate::support::server::{ReservedPort, data_dir, signal};
-use crate::support::service::{find_daemon, unprivileged};
-use crate::support::time::eventually;
 
 /// Stopped on drop.
 pub struct Pgpool {

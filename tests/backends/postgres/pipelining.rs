@@ -4,19 +4,19 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use client_support::clients::wait_until_no_locks;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Client, LockError};
+use support::progress::try_join_steadily;
+use support::service::Service;
+use support::time::{eventually, with_timeout};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::database::Database;
-use crate::clients::wait_until_no_locks;
-use crate::support::progress::try_join_steadily;
-use crate::support::service::Service;
-use crate::support::time::{eventually, with_timeout};
 use crate::{Result, relay};
 
 /// Gives a client the time to send a statement too early.

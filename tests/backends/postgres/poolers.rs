@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use lockwright::{Client, ConnectError};
+use support::proxy::{Fault, Proxy};
+use support::service::Service;
+use support::time::with_timeout;
 
 use super::database::session;
 use crate::Result;
 use crate::relay::FailingProxy;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 /// An `ErrorResponse`, followed by `ReadyForQuery`.
 fn error_response(state: &str, message: &str) -> Vec<u8> {

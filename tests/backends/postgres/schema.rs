@@ -1,11 +1,11 @@
 //! Installation, upgrades, privileges and other applications' data.
 
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
+use support::time::with_timeout;
 
 use super::database::{Database, session};
 use crate::Result;
-use crate::clients::wait_for_waiters;
-use crate::support::time::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]

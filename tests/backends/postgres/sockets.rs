@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use lockwright::{Client, ConnectError};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::timeout;
 
 use super::database::{Database, session};
 use crate::Result;
-use crate::clients::wait_for_waiters;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 fn socket_url(server: &Service) -> String {
     let (directory, port) = (server.directory().display(), server.port());

@@ -3,14 +3,14 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use lockwright::Client;
+use support::proxy::{Fault, Proxy};
+use support::service::Service;
+use support::time::eventually;
 use tokio_postgres::NoTls;
 
 use super::database::{Database, session};
 use super::pgpool::Pgpool;
 use crate::Result;
-use crate::support::proxy::{Fault, Proxy};
-use crate::support::service::Service;
-use crate::support::time::eventually;
 
 /// A database behind Pgpool-II, whose standby applies no further changes.
 struct Deployment {

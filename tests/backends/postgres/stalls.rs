@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use lockwright::Client;
+use support::progress::try_join_steadily;
+use support::proxy::Proxy;
+use support::service::Service;
+use support::time::{TEST_TIMEOUT, within};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::database::{Database, session};
 use crate::Result;
-use crate::support::progress::try_join_steadily;
-use crate::support::proxy::Proxy;
-use crate::support::service::Service;
-use crate::support::time::{TEST_TIMEOUT, within};
 
 /// Gives the shortest response timeout, 1 s.
 const LEASE: Duration = Duration::from_secs(3);

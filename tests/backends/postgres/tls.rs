@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use lockwright::{Client, ConnectError};
+use support::proxy::Proxy;
+use support::time::with_timeout;
+use support::tls::CertificateAuthority;
 
 use super::database::Database;
 use crate::Result;
-use crate::support::proxy::Proxy;
-use crate::support::time::with_timeout;
-use crate::support::tls::CertificateAuthority;
 
 const ACCESS_RULES: &str = "
     hostnossl all postgres 127.0.0.1/32 trust

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, LockError};
+use support::progress::count_reaches;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::task::JoinSet;
 
 use super::database::{Database, session};
 use crate::mass_release::release_in_groups;
-use crate::support::progress::count_reaches;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// Records every write to a ticket. The trigger is deferred, so it sees the mode of the commit.

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
 use lockwright::Client;
+use support::time::with_timeout;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::database::{ALL_PERMITS, Database};
-use crate::clients::wait_for_waiters;
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// The documented timeout for the 8 s lease of [`Database::call_v1`].

@@ -4,13 +4,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::select_all;
 use lockwright::{Client, Guard, Lock, LockError};
+use support::resp::{Connection, Reply};
+use support::time::{eventually, with_timeout};
+use support::worker::Worker;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::support::resp::{Connection, Reply};
-use crate::support::time::{eventually, with_timeout};
-use crate::support::worker::Worker;
 use crate::{MILLI, Result};
 
 /// Java retries only when the holder's lease ends, so with this one it depends on messages.

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use client_support::clients::wait_for_waiters;
+use support::cluster::Cluster;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
+
 use super::peers::Peers;
 use crate::Result;
-use crate::clients::wait_for_waiters;
 use crate::redisson_cluster::{TAG, channels};
-use crate::support::cluster::Cluster;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 /// The replica of the second node.
 const REPLICA: usize = 3;

@@ -1,10 +1,11 @@
 //! A primary and a replica behind three Sentinels.
 
+use support::sentinel::Group;
+use support::server::Server;
+use support::time::{eventually, with_timeout};
+
 use super::peers::Peers;
 use crate::Result;
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis and Java"]

@@ -1,15 +1,15 @@
 //! `jute.maxbuffer`, and sessions that the server has dropped.
 
+use client_support::clients::wait_until_no_locks;
 use lockwright::{Client, Owner};
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::time::with_timeout;
 
 use super::server::Server;
 use crate::Result;
-use crate::clients::wait_until_no_locks;
 use crate::ephemeral::security::assert_refused;
 use crate::harness::LEASE;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs ZooKeeper"]

@@ -7,20 +7,20 @@ mod server;
 mod sessions;
 mod traffic;
 
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
 use lockwright::Client;
+use support::fence::{Fence, Writer};
+use support::service::Service;
+use support::time::with_timeout;
+use support::worker::{self, Worker};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 
-use crate::clients::{wait_for_waiters, wait_until_no_locks};
 use crate::harness::{LEASE, run_worker};
 use crate::scenarios::{
     assert_hold_outlives_acquiring_runtime, assert_locks_survive,
     assert_unclaimed_grant_is_released, run_fault_scenarios,
 };
-use crate::support::fence::{Fence, Writer};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
-use crate::support::worker::{self, Worker};
 use crate::{MILLI, Result};
 
 #[test]

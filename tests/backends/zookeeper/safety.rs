@@ -3,20 +3,20 @@
 use std::cell::Cell;
 
 use anyhow::Context;
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError};
+use support::progress::while_rising;
+use support::service::zookeeper_shell;
+use support::time::{eventually, with_timeout};
 use tokio::time::sleep;
 
 use super::server::Server;
-use crate::clients::wait_for_waiters;
 use crate::ephemeral::{
     assert_fenced_value_is_refused, assert_suspended_acquire_leaves_no_node,
     assert_unresponsive_waiter_expires, next_token,
 };
 use crate::harness::LEASE;
-use crate::support::progress::while_rising;
-use crate::support::service::zookeeper_shell;
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 /// A leader cannot distinguish paused followers from followers that have elected its successor.

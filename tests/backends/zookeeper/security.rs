@@ -1,24 +1,24 @@
 //! TLS, digest authentication and ACLs.
 
 use lockwright::Client;
+use support::service::{Service, zookeeper_shell};
 use tokio::sync::watch;
 
 use crate::Result;
 use crate::ephemeral::security::{assert_connect_is_refused, assert_refused};
 use crate::ephemeral::wait_until_accepted;
-use crate::support::service::{Service, zookeeper_shell};
 
 #[cfg(feature = "tls")]
 #[tokio::test]
 #[ignore = "needs ZooKeeper"]
 async fn mutual_tls() -> Result {
-    let authority = crate::support::tls::CertificateAuthority::new();
+    let authority = support::tls::CertificateAuthority::new();
     let key_store = authority.path("store.pem");
     std::fs::write(
         &key_store,
         authority.text("other.key") + &authority.text("other.pem"),
     )?;
-    let port = crate::support::server::free_port();
+    let port = support::server::free_port();
     let server = Service::zookeeper_with(&format!(
         "secureClientPortAddress=127.0.0.1\nsecureClientPort={port}\n\
          serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\

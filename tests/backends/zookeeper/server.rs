@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, ensure};
+use support::server::{free_port, signal, until_ready};
 use tempfile::TempDir;
 
 use crate::Result;
-use crate::support::server::{free_port, signal, until_ready};
 
 /// A server process. Killed on drop.
 pub struct Server {
@@ -124,7 +124,7 @@ impl Drop for Server {
 
 /// Prefers tmpfs, because ZooKeeper syncs to disk on every write.
 fn data_dir() -> Result<TempDir> {
-    Ok(crate::support::server::data_dir())
+    Ok(support::server::data_dir())
 }
 
 fn java(dir: &Path) -> Command {

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use lockwright::{Client, LockError};
+use support::proxy::Proxy;
+use support::server::free_port;
+use support::service::Service;
+use support::time::{eventually, with_timeout};
+use support::worker;
 
 use super::server::Server;
 use crate::Result;
 use crate::ephemeral::pauses::assert_grant_ends_with_the_session;
 use crate::harness::{LEASE, run_worker};
-use crate::support::proxy::Proxy;
-use crate::support::server::free_port;
-use crate::support::service::Service;
-use crate::support::time::{eventually, with_timeout};
-use crate::support::worker;
 
 /// A request that a follower forwards does not refresh the session at the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

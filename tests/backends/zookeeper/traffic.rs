@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use lockwright::Client;
+use support::service::Service;
 
 use super::server::Server;
 use crate::Result;
@@ -11,7 +12,6 @@ use crate::ephemeral::connection::{
     assert_follows_the_policy, assert_survives_half_a_lease_offline,
 };
 use crate::ephemeral::load::{Target, assert_idle_waiters_are_quiet, cost_per_lock};
-use crate::support::service::Service;
 
 /// Counts the requests of the client that has the default lease.
 fn requests(server: &Server) -> Result<u64> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use support::cluster::Cluster;
+use support::time::eventually;
 use tokio::time::sleep;
 
 use super::{Deployment, disconnect_clients, pause, stop_replication};
 use crate::schedule::Target;
-use crate::support::cluster::Cluster;
-use crate::support::time::eventually;
 use crate::workload::DIRECTED_LOCK;
 
 const SHARDS: usize = 3;

@@ -4,16 +4,16 @@ use std::io::{self, Write};
 use std::marker::PhantomData;
 use std::net::TcpStream;
 
+use support::proxy::{Direction, Proxy};
+use support::server::free_port;
+use support::service::Service;
+use support::time::eventually;
 use tokio::time::sleep;
 
 use super::Deployment;
 use crate::LEASE;
 use crate::network::{Network, hosts};
 use crate::schedule::Target;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::server::free_port;
-use crate::support::service::Service;
-use crate::support::time::eventually;
 use crate::workload::Workload;
 
 /// What distinguishes one consensus service from another.

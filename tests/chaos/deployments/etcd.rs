@@ -1,7 +1,8 @@
 //! A three-member etcd cluster.
 
+use support::service::Service;
+
 use super::consensus::{Consensus, Flavor, Peer};
-use crate::support::service::Service;
 
 struct Etcd;
 

@@ -24,9 +24,10 @@ mod zookeeper;
 use std::fmt::Debug;
 use std::time::Duration;
 
+use support::proxy::Proxy;
+use support::server::Server;
+
 use crate::schedule::Target;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
 use crate::workload::Workload;
 
 pub trait Deployment {

@@ -3,15 +3,15 @@
 use std::net::SocketAddr;
 
 use mysql_async::Row;
+use support::mysql::{Admin, for_server};
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::sleep;
 
 use super::Deployment;
 use crate::network::Network;
 use crate::schedule::Target;
-use crate::support::mysql::{Admin, for_server};
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{LEASE, MILLI, WORKERS};
 
 struct MySql {

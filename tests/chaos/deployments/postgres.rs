@@ -1,14 +1,14 @@
 //! A PostgreSQL primary with a synchronous standby. No fault may cost it a hold.
 
+use support::proxy::{Direction, Proxy};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::sleep;
 use tokio_postgres::NoTls;
 
 use super::Deployment;
 use crate::network::Network;
 use crate::schedule::Target;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::{LEASE, MILLI, WORKERS};
 
 struct Postgres {
@@ -172,7 +172,7 @@ impl Deployment for WithoutDurableHandoffs {
 #[ignore = "long: run by scripts/nightly mutation"]
 #[should_panic(expected = "Exclusion")]
 fn checker_detects_handoffs_that_are_not_durable_nightly() {
-    let runs = if crate::support::worker::config().is_some() {
+    let runs = if support::worker::config().is_some() {
         1
     } else {
         10

@@ -1,12 +1,12 @@
 //! Three independent Redis servers without persistence, of which one fails at a time.
 
+use support::proxy::Proxy;
+use support::server::Server;
 use tokio::time::sleep;
 
 use super::{Deployment, pause};
 use crate::network::hosts;
 use crate::schedule::Target;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
 use crate::workload::Workload;
 use crate::{LEASE, MILLI};
 

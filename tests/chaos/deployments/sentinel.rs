@@ -1,9 +1,10 @@
 //! A Redis primary, one replica and three Sentinels. With `replicas=1`, no failover loses a hold.
 
+use support::sentinel::Group;
+use support::time::eventually;
+
 use super::{Deployment, disconnect_clients, pause};
 use crate::schedule::Target;
-use crate::support::sentinel::Group;
-use crate::support::time::eventually;
 
 /// The `down-after-milliseconds` between failovers, so that load cannot cause an unplanned one.
 const NO_FAILOVER: &str = "60000";

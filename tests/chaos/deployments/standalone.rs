@@ -1,10 +1,11 @@
 //! One Redis server without persistence.
 
+use support::proxy::Proxy;
+use support::server::Server;
+
 use super::{Deployment, disconnect_clients, pause};
 use crate::network::{Network, hosts};
 use crate::schedule::Target;
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
 
 struct Standalone {
     server: Server,

@@ -1,7 +1,8 @@
 //! A three-member ZooKeeper ensemble.
 
+use support::service::Service;
+
 use super::consensus::{Consensus, Flavor, Peer};
-use crate::support::service::Service;
 use crate::workload::Workload;
 
 struct ZooKeeper;

@@ -6,11 +6,11 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use support::server::signal;
+use support::time::with_timeout_after;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::support::server::signal;
-use crate::support::time::with_timeout_after;
 use crate::{MILLI, WORKERS};
 
 const MAX_SERVERS: usize = 6;

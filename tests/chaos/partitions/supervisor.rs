@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fastrand::Rng;
+use support::worker::{self, Worker};
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
@@ -20,7 +21,6 @@ use crate::checker::{self, Violation};
 use crate::history::{Actor, History, Timestamp, now};
 use crate::resource::Resource;
 use crate::supervisor::{PROGRESS_TIMEOUT, actors, env_number};
-use crate::support::worker::{self, Worker};
 use crate::workload::{self, DIRECTED_TASK, Pace, QUIET_LOCK, WorkerConfig};
 use crate::{LEASE, MILLI, WORKERS};
 

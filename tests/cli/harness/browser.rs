@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::{Value, json};
+use support::server::free_port;
+use support::time::within;
 use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::{Running, http};
-use crate::support::server::free_port;
-use crate::support::time::within;
 use crate::{MILLI, Result};
 
 pub struct Browser {

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use anyhow::Context;
 use lockwright::Client;
+use support::server::{Server, signal};
+use support::time::{TEST_TIMEOUT, with_timeout, within};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::TcpSocket;
 use tokio::process::{Child, ChildStdout, Command};
 
 use crate::Result;
-use crate::support::server::{Server, signal};
-use crate::support::time::{TEST_TIMEOUT, with_timeout, within};
 
 pub mod browser;
-pub mod http;
 pub mod terminal;
 
 pub const LEASE: Duration = Duration::from_secs(5);

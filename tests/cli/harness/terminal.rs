@@ -2,13 +2,13 @@
 
 use std::process::Stdio;
 
+use support::time::TEST_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::{Fixture, PROGRAM};
 use crate::Result;
-use crate::support::time::TEST_TIMEOUT;
 
 pub const CTRL_C: &str = "\x03";
 

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::Client;
+use support::database::{connect, create_database, until_blocked};
+use support::failures::Network;
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout_after;
 use tokio::task::JoinHandle;
 use tokio_postgres::Client as Connection;
 
 use super::example::{Pool, SCHEMA, Shop};
-use crate::database::{connect, create_database, until_blocked};
-use crate::failures::Network;
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::with_timeout_after;
 
 /// The longest timeout in the guide.
 const LONGEST_LIMIT: Duration = Duration::from_secs(10);

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use lockwright::{Client, LoadError, LockError};
+use support::database::until;
+use support::failures::{Failure, Network, run_each};
+use support::service::Service;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::time::timeout;
 
 use super::fleet::{AT_SELECT, Fleet, finish};
-use crate::database::until;
-use crate::failures::{Failure, Network, run_each};
-use crate::support::service::Service;
-use crate::support::time::{with_timeout, with_timeout_after};
 
 #[derive(Clone, Copy)]
 enum Lookup {

@@ -3,18 +3,18 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::LockError;
+use support::database::{connect, until};
+use support::failover::{Failover, Route};
+use support::failures::{Failure, Network, run_each};
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::time::{self, error::Elapsed, sleep};
 
 use super::example::{POOL_SIZE, SCHEMA};
 use super::fleet::{AFTER_UPDATE, AT_COMMIT, Fleet, Host, finish};
-use crate::clients::wait_for_waiters;
-use crate::database::{connect, until};
-use crate::failures::{Failure, Network, run_each};
-use crate::support::failover::{Failover, Route};
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 /// Row of caching.md: A commit times out or loses its connection
 /// Row of caching.md: Redis restarts without its data

@@ -3,15 +3,15 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use support::database::{connect, create_database, create_tables, until, until_blocked};
+use support::failures::{Failure, REFUSED_STATEMENT};
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::task::JoinHandle;
 use tokio_postgres::Transaction;
 
 use super::*;
-use crate::database::{connect, create_database, create_tables, until, until_blocked};
-use crate::failures::{Failure, REFUSED_STATEMENT};
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 /// No rollback undoes `nextval`, so the sequence also counts the runs that were cut short.
 const RECORDS: &str = "

@@ -1,11 +1,11 @@
 //! The fenced jobs of a pool run together only if each fences a lock of its own.
 
 use futures_util::future::try_join_all;
+use support::database::connect;
 
 use super::fleet::Fleet;
 use super::queue::NO_LIMIT;
 use super::*;
-use crate::database::connect;
 
 async fn run_in_pool<F>(
     client: &Client,

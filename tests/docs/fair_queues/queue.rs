@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use lockwright::{Guard, LockError};
+use support::database::until;
+use support::time::{eventually, with_timeout};
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::database::until;
-use crate::support::time::{eventually, with_timeout};
 
 #[allow(dead_code, reason = "`guides` runs `main`")]
 mod program {

@@ -4,15 +4,15 @@
 //! memory, where time is virtual.
 
 use lockwright::LockError;
+use support::failover::{Failover, Route};
+use support::failures::{Failure, Network, run_each};
+use support::server::Server;
 use tokio::task::JoinError;
 use tokio::time::error::Elapsed;
 
 use super::queue::Event::{Started, Succeeded};
 use super::queue::{Caller, NO_LIMIT, Queue, SECOND, in_turn, lock_error_of, result_of};
 use super::*;
-use crate::failures::{Failure, Network, run_each};
-use crate::support::failover::{Failover, Route};
-use crate::support::server::Server;
 
 /// Row of fair-queues.md: Redis loses its data in a restart or a failover
 /// Row of fair-queues.md: The running job's host is paused or cut off

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use support::database::{connect, until};
+use support::failures::{Failure, Network, run_each};
+use support::service::Service;
+use support::time::with_timeout_after;
+
 use super::fleet::{Fleet, HIDES_REFUSAL, Host};
 use super::*;
-use crate::database::{connect, until};
-use crate::failures::{Failure, Network, run_each};
-use crate::support::service::Service;
-use crate::support::time::with_timeout_after;
 
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]

@@ -1,14 +1,14 @@
 //! What a failure does to the jobs that wait in the guide's first program.
 
 use lockwright::LockError;
+use support::database::until;
+use support::failures::{Failure, Network, run_each};
+use support::server::Server;
+use support::time::with_timeout_after;
 use tokio::time::Instant;
 
 use super::queue::{Caller, Queue, SECOND, in_turn, lock_error_of, result_of};
 use super::*;
-use crate::database::until;
-use crate::failures::{Failure, Network, run_each};
-use crate::support::server::Server;
-use crate::support::time::with_timeout_after;
 
 #[tokio::test(start_paused = true)]
 async fn dropped_waiter_never_starts_and_queues_again_at_the_back() -> Result<()> {

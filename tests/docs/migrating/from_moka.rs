@@ -90,7 +90,7 @@ async fn concurrent_and_dropped_writes_reach_the_other_host() -> Result<()> {
 #[cfg(all(feature = "cli", feature = "postgres"))] // as for `failures`
 #[test]
 fn other_host_reads_and_writes_after_every_failure() {
-    use crate::failures::{Failure, run_each};
+    use support::failures::{Failure, run_each};
 
     run_each(&Failure::ALL, async |failure| {
         tokio::time::pause();

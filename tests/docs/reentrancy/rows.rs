@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use futures_util::FutureExt;
 use lockwright::{Client, LockError};
+use support::database::until;
+use support::failover::{Failover, Route};
+use support::failures::{Failure, Network, run_each};
+use support::server::Server;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{error::Elapsed, timeout};
 
 use super::descend;
-use crate::database::until;
-use crate::failures::{Failure, Network, run_each};
-use crate::support::failover::{Failover, Route};
-use crate::support::server::Server;
-use crate::support::time::{with_timeout, with_timeout_after};
 
 const SHORT_LEASE: Duration = Duration::from_secs(8);
 const LIMIT: Duration = Duration::from_millis(100);

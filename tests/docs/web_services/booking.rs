@@ -1,8 +1,9 @@
 //! The guide's service over HTTP, on Redis and PostgreSQL. Each test stops a booking in its `COMMIT`.
 
+use support::time::with_timeout;
+
 use super::deployment::{Deployment, Handlers, answer, hang_up, send, status};
 use super::*;
-use crate::support::time::with_timeout;
 
 /// Declares the tests `<check>::owning` and `<check>::borrowing` for an `async fn(Handlers)`.
 macro_rules! with_both_forms {

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use axum::middleware::from_fn;
+use support::database::until;
+use support::time::with_timeout;
 use tokio::sync::Notify;
 
 use super::deployment::{Deployment, Handlers, Host, ROUTE, hang_up, routes, send, status};
 use super::*;
-use crate::database::until;
-use crate::support::time::with_timeout;
 
 /// Waits for its lock without a `timeout`.
 async fn book_unfenced(

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use support::database::{connect, create_tables, until_blocked};
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -12,10 +16,6 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
-use crate::database::{connect, create_tables, until_blocked};
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 /// A commit of a booking waits for as long as the test holds advisory lock 1.
 const PAUSE_COMMITS: &str = "

@@ -5,15 +5,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use support::database::{connect, create_database, create_tables, until_blocked};
+use support::failures::{Failure, Network, run_each};
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout_after;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
-
-use crate::database::{connect, create_database, create_tables, until_blocked};
-use crate::failures::{Failure, Network, run_each};
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::with_timeout_after;
 
 /// The database's idle timeout, which is also above the write's limit.
 const LONGEST_LIMIT: Duration = Duration::from_secs(10);

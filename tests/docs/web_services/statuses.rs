@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use lockwright::LockError;
+use support::logs;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::support::logs;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -4,10 +4,9 @@ use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-
-use crate::database::until;
-use crate::support::mysql::{Admin, for_server};
-use crate::support::service::Service;
+use support::database::until;
+use support::mysql::{Admin, for_server};
+use support::service::Service;
 
 const GUIDE: &str = include_str!("../../../docs/writing.md");
 

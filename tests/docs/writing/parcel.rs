@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use support::database::{connect, create_database, create_tables};
+use support::failures::Failure;
+use support::service::Service;
+use support::time::eventually;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::database::{connect, create_database, create_tables};
-use crate::failures::Failure;
-use crate::support::service::Service;
-use crate::support::time::eventually;
 
 /// By the parcel's ID, because the tests share a process.
 static PICKUPS: Mutex<BTreeMap<i64, Pickup>> = Mutex::new(BTreeMap::new());

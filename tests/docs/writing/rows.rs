@@ -1,6 +1,12 @@
 //! The guide's table of failures, with its write on Redis and PostgreSQL.
 
 use lockwright::LockError;
+use support::database::{until, until_blocked};
+use support::failover::{Failover, Route};
+use support::failures::{Failure, Network, run_each};
+use support::server::Server;
+use support::service::Service;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tokio::time::Instant;
@@ -9,12 +15,6 @@ use tokio_postgres::error::SqlState;
 
 use super::parcel::{Parcel, Shipping};
 use super::*;
-use crate::database::{until, until_blocked};
-use crate::failures::{Failure, Network, run_each};
-use crate::support::failover::{Failover, Route};
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::{with_timeout, with_timeout_after};
 
 /// Outlasts every wait of a test, so that an expiry cannot pass for a release.
 const LONG_LEASE: Duration = Duration::from_secs(300);

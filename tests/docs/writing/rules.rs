@@ -1,14 +1,14 @@
 //! The guide's write on PostgreSQL, against the faults that its rules are for.
 
+use support::database::connect;
+use support::failures::REFUSED_STATEMENT;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use super::parcel::{Parcel, Shipping};
 use super::*;
-use crate::database::connect;
-use crate::failures::REFUSED_STATEMENT;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]

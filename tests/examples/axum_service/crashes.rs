@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use support::http::{JSON, request};
+use support::server::Server;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 
 use super::{Instance, call};
 use crate::Result;
-use crate::http::{JSON, request};
-use crate::support::server::Server;
 
 const INSTANCES: usize = 4;
 const KEYS: usize = 100;

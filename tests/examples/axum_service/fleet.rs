@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use lockwright::Client;
+use support::http::{JSON, request};
+use support::proxy::Proxy;
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use super::{Instance, call};
 use crate::Result;
-use crate::http::{JSON, request};
-use crate::support::proxy::Proxy;
-use crate::support::server::Server;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 
 const GET: &str = "GET /prices/boots";
 const PUT: &str = "PUT /prices/boots";

@@ -3,12 +3,12 @@
 use std::process::Stdio;
 
 use serde_json::Value;
+use support::server::Server;
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::*;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_lockwright");

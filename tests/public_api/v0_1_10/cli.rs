@@ -1,9 +1,9 @@
 //! The check of replication offsets in `doctor`.
 
 use serde_json::Value;
+use support::server::Server;
+use support::time::with_timeout;
 
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::v0_1_1::cli::command;
 use crate::*;
 

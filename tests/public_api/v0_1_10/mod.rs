@@ -107,7 +107,7 @@ async fn shortest_idle_limit_applies_to_all_clones() -> TestResult {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn acquire_timeout_only_causes_a_warning() -> TestResult {
-    use crate::support::{logs, server::Server};
+    use support::{logs, server::Server};
 
     let (server, _collecting) = (Server::start(), logs::collect());
     Client::connect(format!("{}?acquire_timeout=1", server.url())).await?;

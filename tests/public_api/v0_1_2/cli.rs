@@ -1,10 +1,10 @@
 //! The forms of `flock`, `slots`, `reset-slot`, and the dashboard's new keys and route.
 
 use serde_json::Value;
+use support::server::Server;
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::v0_1_1::cli::{command, get, stdout_of};
 use crate::*;
 

@@ -1,8 +1,8 @@
 //! The new flags of `run` and `reset-slot`, and the new spellings of `--slot`.
 
 use serde_json::Value;
+use support::server::Server;
 
-use crate::support::server::Server;
 use crate::v0_1_1::cli::{command, stdout_of};
 use crate::*;
 

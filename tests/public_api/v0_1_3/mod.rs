@@ -3,8 +3,9 @@
 #[cfg(feature = "cli")]
 mod cli;
 
+use support::logs;
+
 use super::*;
-use crate::support::logs;
 
 async fn connect(backend: &str, name: &str) -> TestResult<Client> {
     Ok(Client::connect(format!("memory://public-api-{backend}")).name(name).await?)

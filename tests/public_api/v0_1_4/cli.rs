@@ -1,12 +1,12 @@
 //! The dashboard's key `pattern`, and the new warnings of `run` and `doctor`.
 
 use serde_json::Value;
+use support::sentinel::Sentinel;
+use support::server::Server;
+use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::load;
-use crate::support::sentinel::Sentinel;
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::v0_1_1::cli::{command, get, stdout_of};
 use crate::*;
 

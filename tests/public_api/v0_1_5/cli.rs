@@ -1,8 +1,8 @@
 //! The warning for `LOCKWRIGHT_NAMESPACE`.
 
 use serde_json::Value;
+use support::server::Server;
 
-use crate::support::server::Server;
 use crate::v0_1_1::cli::{command, stdout_of};
 use crate::*;
 

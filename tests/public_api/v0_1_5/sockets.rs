@@ -1,7 +1,8 @@
 //! The ways in which a URL names a Unix socket, and PostgreSQL's `host`, `port` and `dbname`.
 
+use support::service::Service;
+
 use super::*;
-use crate::support::service::Service;
 
 /// Asserts that each URL leads to the locks that a client of `server` holds.
 async fn assert_reach(server: &Service, urls: &[String]) -> TestResult {

@@ -1,8 +1,9 @@
 //! Metrics and log fields.
 
+use support::logs;
+use support::time::with_timeout_after;
+
 use super::*;
-use crate::support::logs;
-use crate::support::time::with_timeout_after;
 
 const TELEMETRY: &str = "lockwright::telemetry:";
 

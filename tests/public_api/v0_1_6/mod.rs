@@ -1,7 +1,8 @@
 //! What 0.1.6 added: PostgreSQL's URL option `pipeline`. It has no new items, flags or Cargo features.
 
+use support::service::Service;
+
 use super::*;
-use crate::support::service::Service;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]

@@ -1,9 +1,9 @@
 //! The key `has_standbys` of `ls`.
 
 use serde_json::Value;
+use support::server::Server;
+use support::time::with_timeout;
 
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 use crate::v0_1_1::cli::{command, stdout_of};
 use crate::*;
 

@@ -3,8 +3,9 @@
 #[cfg(feature = "cli")]
 mod cli;
 
+use support::server::Server;
+
 use super::*;
-use crate::support::server::Server;
 
 /// An ACL that lists each kind of key names this pattern.
 #[tokio::test]

@@ -1,12 +1,12 @@
 //! What 0.1.9 added: a log field, the names of probes, and URL options that are ignored. It has no new
 //! items, flags, JSON keys or Cargo features.
 
+use support::logs;
+use support::server::Server;
+use support::time::eventually;
 use tokio::sync::Barrier;
 
 use super::*;
-use crate::support::logs;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 
 #[tokio::test]
 #[ignore = "needs Redis"]

@@ -8,10 +8,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use support::failures::Failure;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-
-use crate::failures::Failure;
 
 /// The number of invoices in a job of many writes.
 pub const BATCH: usize = 40;

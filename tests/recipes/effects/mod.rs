@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::task::LocalSet;
-use tokio::time::timeout;
-
-use crate::failures::{Failure, run_each};
 use forms::{Form, Shape};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use invoices::{BATCH, BEFORE_FAULT, Effects};
 use scenario::Fault;
+use support::failures::{Failure, run_each};
+use tokio::task::LocalSet;
+use tokio::time::timeout;
 
 mod forms;
 mod invoices;

@@ -9,13 +9,13 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Result, bail};
 use futures_util::FutureExt;
 use lockwright::{Client, Lock, current_slot};
+use support::failures::{Failure, run_each};
 use tokio::time::{pause, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::SCENARIO_LIMIT;
 use super::invoices::{BATCH, Effects, Host, Invoices, Ledger};
 use super::scenario::{LEASE, until};
-use crate::failures::{Failure, run_each};
 use crate::hosts;
 
 const PERIOD: Duration = Duration::from_secs(60);

@@ -8,16 +8,16 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, RemoteHandle};
 use lockwright::{Client, Guard, LockError};
+use support::failures::Failure;
+use support::proxy::{self, Proxy};
+use support::server::Server;
+use support::slow_link::SlowLink;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use super::forms::{Call, Form};
 use super::invoices::{BATCH, Effects, Host, Ledger};
-use crate::failures::Failure;
-use crate::support::proxy::{self, Proxy};
-use crate::support::server::Server;
-use crate::support::slow_link::SlowLink;
 
 pub const LEASE: Duration = Duration::from_secs(30);
 /// A crash is in real time, so its lease is shorter.

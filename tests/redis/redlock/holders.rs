@@ -1,10 +1,10 @@
 //! Decisions that rest on a listing of the holders, while a server is missing from it.
 
 use lockwright::{Client, Lock, Owner, RwLock};
+use support::proxy::Fault;
+use support::time::with_timeout;
 
 use super::{LEASE, partition, start_quorum};
-use crate::support::proxy::Fault;
-use crate::support::time::with_timeout;
 use crate::{Result, SECOND};
 
 async fn is_locked(client: &Client) -> Result<bool> {

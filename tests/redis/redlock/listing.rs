@@ -1,10 +1,10 @@
 //! What `inspect` reports while the waiters for one lock are queued at different servers.
 
 use lockwright::Client;
+use support::time::{eventually, with_timeout};
 use tokio::time::sleep;
 
 use super::{LEASE, is_free, partition, queue_length, start_quorum};
-use crate::support::time::{eventually, with_timeout};
 use crate::{MILLI, Result};
 
 /// Polls, because a listing leaves out a server whose reply is late.

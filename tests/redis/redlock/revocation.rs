@@ -1,9 +1,9 @@
 //! A `gone` message that arrives while its ticket is collecting votes.
 
 use lockwright::Client;
+use support::time::with_timeout;
 
 use super::{LEASE, start_quorum};
-use crate::support::time::with_timeout;
 use crate::{MILLI, Result};
 
 /// A server sends the message when a stalled waiter's vote expires. The client checks it with a

@@ -10,13 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use support::server::Server;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-
-use crate::support::server::Server;
-
-#[path = "../support.rs"]
-mod support;
 
 const SECOND: Duration = Duration::from_secs(1);
 const QUEUE: &str = "lockwright:{a}:queue";

@@ -3,9 +3,9 @@
 use std::future::ready;
 
 use lockwright::{Client, LockError};
+use support::server::Server;
 
 use crate::Result;
-use crate::support::server::Server;
 
 const KEYS: u32 = 10_000;
 const CAPACITY: usize = 1000;

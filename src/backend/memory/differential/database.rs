@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use support::mysql::Admin;
+use support::service::Service;
+use support::time::with_timeout;
+
 use crate::backend::{BackendKind, BackendOptions};
 use crate::protocol::{BackendHandle, PAUSE_TICKET};
-use crate::support::mysql::Admin;
-use crate::support::service::Service;
-use crate::support::time::with_timeout;
 use crate::url::Url;
 
 /// The time is in microseconds.

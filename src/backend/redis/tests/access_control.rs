@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use support::logs;
+use support::server::Server;
+
 use super::harness::{assert_lock_lifecycle, permanent_error};
 use crate::backend::redis::error::REQUIRED_ACL;
 use crate::backend::redis::scripts;
-use crate::support::logs;
-use crate::support::server::Server;
 use crate::{Client, ConnectError};
 
 /// Creates or replaces a user that has only `rules`, and returns its URL.

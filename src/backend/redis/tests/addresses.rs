@@ -1,9 +1,10 @@
 //! A host name with several addresses.
 
+use support::proxy::{Direction, Proxy};
+use support::server::Server;
+
 use super::harness::{TestClient, request};
 use crate::backend::net::TEST_HOSTS;
-use crate::support::proxy::{Direction, Proxy};
-use crate::support::server::Server;
 use crate::sync::MutexExt;
 
 /// Such a server still accepts connections, so it would win every race of the addresses.

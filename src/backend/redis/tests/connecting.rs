@@ -4,17 +4,18 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
+use support::frames::Frames;
+use support::logs;
+use support::proxy::Proxy;
+use support::server::{Server, free_port};
+use support::time::{eventually, with_timeout};
+
 use super::access_control::restricted_url;
 use super::harness::{TestClient, assert_lock_lifecycle, permanent_error, request};
 use crate::Client;
 use crate::backend::redis::error::REQUIRED_ACL;
 use crate::backend::redis::scripts;
 use crate::protocol::{BackendError, Event, Operation};
-use crate::support::frames::Frames;
-use crate::support::logs;
-use crate::support::proxy::Proxy;
-use crate::support::server::{Server, free_port};
-use crate::support::time::{eventually, with_timeout};
 
 #[tokio::test]
 #[ignore = "needs Redis"]

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use support::cluster::Cluster;
+use support::server::Server;
+use support::time::eventually;
 
 use super::harness::retry;
 use crate::backend::BackendOptions;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::router::Router;
 use crate::protocol::BackendError;
-use crate::support::cluster::Cluster;
-use crate::support::server::Server;
-use crate::support::time::eventually;
 use crate::url::{Topology, Transport, Url};
 
 fn open(url: &str, topology: Topology) -> Router {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use support::time::with_timeout;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
@@ -12,7 +13,6 @@ use crate::protocol::Operation::{self, Acquire, Release, Renew, Revoke, TryAcqui
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Event, FencedWrite, Kind, Reply, Request, Result,
 };
-use crate::support::time::with_timeout;
 use crate::url::{BackendKind, Url};
 
 pub const LEASE: Duration = Duration::from_secs(30);

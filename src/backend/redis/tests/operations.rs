@@ -1,6 +1,8 @@
 //! Request ordering, batching, lock names, and damaged data.
 
 use futures_util::future::FutureExt;
+use support::server::Server;
+use support::time::with_timeout;
 use tokio::sync::mpsc;
 
 use super::harness::{FIRST_IN_QUEUE, LEASE, TestClient, request};
@@ -8,8 +10,6 @@ use crate::Client;
 use crate::protocol::Operation::{Acquire, Release, Renew, TryAcquire};
 use crate::protocol::Reply::{Granted, NotHeld};
 use crate::protocol::{BackendError, Event, HANDOFF_LEASE, Kind, Request};
-use crate::support::server::Server;
-use crate::support::time::with_timeout;
 
 #[tokio::test]
 #[ignore = "needs Redis"]

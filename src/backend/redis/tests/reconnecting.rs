@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use support::proxy::{Direction, Fault, Proxy};
+use support::resp;
+use support::server::{Server, free_port};
+use support::time::{eventually, with_timeout, within};
 
 use super::harness::{TestClient, permanent_error, request, retry};
 use crate::protocol::Operation::Renew;
 use crate::protocol::{BackendError, Reply, Result};
-use crate::support::proxy::{Direction, Fault, Proxy};
-use crate::support::resp;
-use crate::support::server::{Server, free_port};
-use crate::support::time::{eventually, with_timeout, within};
 
 #[track_caller]
 fn assert_transient(result: Result<Reply>, expected: &str) {

@@ -1,9 +1,10 @@
 //! Certificate verification, mutual TLS and certificate rotation.
 
+use support::server::{Server, free_port};
+use support::tls::{CertificateAuthority, server_arguments};
+
 use super::connecting::assert_stopped_server_behind_a_proxy_is_blamed;
 use super::harness::{TestClient, assert_lock_lifecycle, permanent_error, retry};
-use crate::support::server::{Server, free_port};
-use crate::support::tls::{CertificateAuthority, server_arguments};
 
 struct TlsServer {
     server: Server,

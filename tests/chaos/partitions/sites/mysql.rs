@@ -3,14 +3,14 @@
 use std::fs;
 
 use mysql_async::Conn;
+use support::mysql::{Admin, command};
+use support::server::data_dir;
 
 use super::sql::Database;
 use crate::deployments::mysql::{
     dialect, promote, replicate_from, semisynchronous_options, wait_for_replication,
 };
 use crate::partitions::host::{Host, Process, host_list, wait_until};
-use crate::support::mysql::{Admin, command};
-use crate::support::server::data_dir;
 
 const PORT: u16 = 3306;
 

@@ -1,11 +1,11 @@
 //! PostgreSQL with a synchronous standby.
 
+use support::server::data_dir;
+use support::service::postgres_command;
 use tokio_postgres::{Error, NoTls};
 
 use super::sql::Database;
 use crate::partitions::host::{Host, Process, host_list, wait_until};
-use crate::support::server::data_dir;
-use crate::support::service::postgres_command;
 
 const PORT: u16 = 5432;
 

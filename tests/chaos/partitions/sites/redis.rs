@@ -3,9 +3,10 @@
 use std::net::TcpStream;
 use std::process::Command;
 
+use support::resp::{Connection, Reply};
+use support::server::data_dir;
+
 use crate::partitions::host::{Host, Process, wait_until};
-use crate::support::resp::{Connection, Reply};
-use crate::support::server::data_dir;
 
 pub const PORT: u16 = 6379;
 pub const SENTINEL_PORT: u16 = 26379;

@@ -5,12 +5,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Error, Result, bail};
-
-use crate::support::cluster::Cluster;
-use crate::support::proxy::Proxy;
-use crate::support::sentinel::Group;
-use crate::support::server::Server;
-use crate::support::time::eventually;
+use support::cluster::Cluster;
+use support::proxy::Proxy;
+use support::sentinel::Group;
+use support::server::Server;
+use support::time::eventually;
 
 /// How long a server is down, or how long it takes until a primary counts as down.
 const OUTAGE: Duration = Duration::from_secs(5);

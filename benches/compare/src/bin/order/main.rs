@@ -6,8 +6,6 @@ mod deployment;
 mod journal;
 mod lockwright_runner;
 mod runners;
-#[path = "../../support.rs"]
-mod support;
 mod workload;
 
 use std::thread::sleep;
