@@ -2,7 +2,7 @@
 //! behaviour, but not message wording. A change that needs an edit here is breaking.
 //!
 //! A module that is named after a version covers what that release added. The others cover the first
-//! build of 0.1.0. `scripts/extract-release` has the commit of each release.
+//! build of 0.1.0. `scripts/tools/extract-release` has the commit of each release.
 
 /// Checks at compile time that each type satisfies the bounds.
 macro_rules! implements {

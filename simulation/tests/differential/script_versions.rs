@@ -17,11 +17,11 @@ const LATEST_HISTORIES: u64 = 20;
 /// The default sample for each older release.
 const OLDER_HISTORIES: u64 = 5;
 
-/// Reads a file that `scripts/extract-release` has taken from the git history.
+/// Reads a file that `scripts/tools/extract-release` has taken from the git history.
 fn released_file(path: &str) -> String {
     let path = format!("{}/../target/releases/{path}", env!("CARGO_MANIFEST_DIR"));
     fs::read_to_string(&path)
-        .unwrap_or_else(|error| panic!("{path}: {error} (run scripts/extract-release)"))
+        .unwrap_or_else(|error| panic!("{path}: {error} (run scripts/tools/extract-release)"))
 }
 
 fn v1() -> String {

@@ -1,7 +1,7 @@
 //! `contended SOCKET BUILD WORKLOAD CYCLES` runs a number of cycles of one row of the comparison, on
 //! the `current` or the `released` build.
 //!
-//! `scripts/count-instructions` runs it under callgrind.
+//! `scripts/tools/count-instructions` runs it under callgrind.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! `cycles SOCKET BUILD FORM CLIENT TASKS CYCLES` runs uncontended cycles, each on a new name, on the
 //! `current` or the `released` build.
 //!
-//! `scripts/count-instructions` runs it under callgrind.
+//! `scripts/tools/count-instructions` runs it under callgrind.
 
 use std::future::ready;
 
