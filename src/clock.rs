@@ -76,9 +76,9 @@ fn since_boot() -> Duration {
 
 #[cfg(all(test, feature = "driver"))]
 mod tests {
-    use super::*;
     use support::server::Server;
 
+    use super::*;
     use crate::Client;
 
     #[tokio::test]

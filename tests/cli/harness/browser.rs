@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::{Value, json};
+use support::http;
 use support::server::free_port;
 use support::time::within;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::{Running, http};
+use super::Running;
 use crate::{MILLI, Result};
 
 pub struct Browser {
