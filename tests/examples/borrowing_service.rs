@@ -1,9 +1,10 @@
-//! The example as two processes. `tests/docs/web_services` has the limits of its middleware.
+//! The example as two processes. `tests/manual/web_services` has the limits of its middleware.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
 
 use anyhow::Result;
+use support::booking::{BookingHost, check_every_failure};
 use support::http::{JSON, request};
 use support::server::Server;
 use support::service::Service;
@@ -13,7 +14,6 @@ use tokio::net::TcpStream;
 use tokio_postgres::NoTls;
 
 use crate::command;
-use crate::failing_booking::{BookingHost, check_every_failure};
 use crate::process::Process;
 
 /// Makes each `COMMIT` of a booking wait for the advisory lock that this session takes.

@@ -1,4 +1,4 @@
-//! The runner as a process. `tests/recipes/effects` runs its loop through faults, in virtual time.
+//! The runner as a process. `tests/manual` runs its loop through faults, in virtual time.
 
 use std::time::Duration;
 

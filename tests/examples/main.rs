@@ -15,9 +15,6 @@ mod axum_service;
 mod axum_handlers;
 #[cfg(all(feature = "cli", feature = "postgres"))]
 mod borrowing_service;
-#[cfg(all(feature = "cli", feature = "postgres"))]
-#[path = "../docs/web_services/failing_booking.rs"]
-mod failing_booking;
 #[cfg(feature = "postgres")]
 mod hang_up;
 mod invoice_runner;

@@ -1,4 +1,4 @@
-//! The output of the `postgres_cache` example. `tests/docs/caching` runs its code against failures.
+//! The output of the `postgres_cache` example. `tests/manual` runs its code against failures.
 
 use support::service::Service;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::read;
+use crate::pages::read;
 
 const HEADER: &str = "| Step | Functions | File |";
 
@@ -38,7 +38,7 @@ fn each_function_is_in_the_file_that_the_map_names() {
         let (label, link) = cells[3].split_once("](").expect("a link to the file");
         let file = link.trim_end_matches(')');
         assert!(file.ends_with(label.trim_matches(['[', '`'])), "{row}");
-        let source = read(&page.with_file_name(file));
+        let source = read(page.with_file_name(file));
         for function in cells[2].split('`').skip(1).step_by(2) {
             checked += 1;
             if !defines(&source, function) {

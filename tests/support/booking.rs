@@ -1,18 +1,19 @@
-//! Runs a service that books seats against every failure. `tests/examples` includes this too.
+//! Runs a service that books seats against every failure: that of the guide, or the example.
 //!
 //! The handlers have no hooks, so the database and the network cause each failure.
 
 use std::time::Duration;
 
 use anyhow::Result;
-use support::database::{connect, create_database, create_tables, until_blocked};
-use support::failures::{Failure, Network, run_each};
-use support::server::Server;
-use support::service::Service;
-use support::time::with_timeout_after;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
+
+use crate::database::{connect, create_database, create_tables, until_blocked};
+use crate::failures::{Failure, Network, run_each};
+use crate::server::Server;
+use crate::service::Service;
+use crate::time::with_timeout_after;
 
 /// The database's idle timeout, which is also above the write's limit.
 const LONGEST_LIMIT: Duration = Duration::from_secs(10);

@@ -9,6 +9,8 @@ use tokio_postgres::{Client, NoTls};
 use crate::service::Service;
 use crate::time::with_timeout;
 
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
+
 pub async fn connect(url: &str) -> Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
     tokio::spawn(connection);
@@ -26,7 +28,7 @@ pub async fn create_database(postgres: &Service) -> Result<String> {
 /// Runs the SQL block of each of these pages in `docs`.
 pub async fn create_tables(database: &Client, pages: &[&str]) -> Result<()> {
     for page in pages {
-        let guide = std::fs::read_to_string(format!("docs/{page}"))?;
+        let guide = std::fs::read_to_string(format!("{DOCS}/{page}"))?.replace("\r\n", "\n");
         let schema = guide.split("```").find_map(|block| block.strip_prefix("sql\n"));
         database.batch_execute(schema.context("no schema")?).await?;
     }

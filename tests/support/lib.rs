@@ -10,6 +10,8 @@
 //! These modules do not use lockwright, so they observe it independently. Helpers that need a
 //! `Client` are in the crate `client_support`.
 
+#[cfg(feature = "postgres")]
+pub mod booking;
 pub mod cluster;
 #[cfg(feature = "postgres")]
 pub mod database;

@@ -1,7 +1,6 @@
 //! The code of `docs/caching.md`, which is the `postgres_cache` example, on Redis and PostgreSQL.
 
 #[allow(dead_code, reason = "`main` runs as a program")]
-#[allow(clippy::duplicate_mod, reason = "each example has `mod support`")]
 #[path = "../../../examples/postgres_cache.rs"]
 mod example;
 mod fleet;

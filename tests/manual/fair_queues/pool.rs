@@ -7,32 +7,7 @@ use super::fleet::Fleet;
 use super::queue::NO_LIMIT;
 use super::*;
 
-async fn run_in_pool<F>(
-    client: &Client,
-    id: u64,
-    limit: Duration,
-    job: impl FnOnce(Held) -> F + Send + 'static,
-) -> Result<()>
-where
-    F: Future<Output = Result<()>> + Send + 'static,
-{
-    let parcel = client.lock(format!("parcel:{id}"));
-    let workers = client.semaphore("workers", 4).fair();
-    let limited = async move |held| timeout(limit, job(held)).await?;
-
-    // Lock the parcel first, so that a second job for it waits without occupying a worker.
-    let guard = parcel.lock().await?;
-    guard
-        .call(async |_| {
-            // Then wait for a worker.
-            let worker = workers.lock().await?;
-            // Re-enter the parcel's lock, so that the job receives its name and token.
-            worker.call(|_| parcel.call_to_completion(limited)).await
-        })
-        .await
-}
-
-// End of the copies. `tests/recipes` compares them with the manual.
+extracted!("docs/recipes.md", run_in_pool);
 
 /// Its connection has no timeouts, so that it waits for as long as the test needs.
 async fn write(database_url: String, held: Held) -> Result<()> {

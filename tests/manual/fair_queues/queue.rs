@@ -9,19 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-#[allow(dead_code, reason = "`guides` runs `main`")]
-mod program {
-    include!("../programs/fair_queues.rs");
-
-    pub fn spawn(
-        client: Client,
-        id: u64,
-        limit: Duration,
-        job: impl Future<Output = Result<()>> + Send + 'static,
-    ) -> super::Caller {
-        tokio::spawn(async move { run_in_turn(&client, id, limit, job).await })
-    }
-}
+extracted!("docs/fair-queues.md", run_in_turn);
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const NO_LIMIT: Duration = Duration::MAX;
@@ -90,7 +78,8 @@ impl Queue {
             events.lock().unwrap().push(Event::Succeeded(id));
             Ok(())
         };
-        let caller = program::spawn(host.clone(), id, limit, job);
+        let host = host.clone();
+        let caller = tokio::spawn(async move { run_in_turn(&host, id, limit, job).await });
         let has_arrived = async || Ok(self.has_started(id) || self.is_waiting(id).await?);
         until("a job to queue", has_arrived).await?;
         Ok(caller)

@@ -55,7 +55,7 @@ struct Host {
 impl Host {
     /// Returns two hosts that have cached item 1.
     async fn pair() -> Result<[Self; 2]> {
-        let url = format!("memory://{}", uuid::Uuid::new_v4());
+        let url = format!("memory://{}", fastrand::u64(..));
         let database = Database::default();
         let start = async || {
             let client = Client::connect(&url).await?;
@@ -87,7 +87,7 @@ async fn concurrent_and_dropped_writes_reach_the_other_host() -> Result<()> {
     Ok(())
 }
 
-#[cfg(all(feature = "cli", feature = "postgres"))] // as for `failures`
+#[cfg(feature = "guides")]
 #[test]
 fn other_host_reads_and_writes_after_every_failure() {
     use support::failures::{Failure, run_each};

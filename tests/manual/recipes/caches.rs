@@ -10,27 +10,10 @@ use futures_util::future::try_join_all;
 use lockwright::{Client, KeyedCache};
 use tokio::time::{Instant, sleep};
 
-use crate::hosts;
+use super::hosts;
 
-async fn tag_time<K: Display>(tags: &KeyedCache<K, Instant>, tag: &K) -> Result<Instant> {
-    Ok(*tags.get_with(tag, || async { anyhow::Ok(Instant::now()) }).await?)
-}
-
-struct Token {
-    lifetime: Duration,
-}
-
-async fn get_token(
-    tokens: &KeyedCache<u64, Token>,
-    key: &u64,
-    load: impl Future<Output = Result<Token>> + Send + 'static,
-) -> Result<Arc<Token>> {
-    let shortest = Duration::from_secs(10);
-    let lifetime = tokens.get_if_cached(key).map_or(shortest, |token| token.lifetime);
-    Ok(tokens.clone().max_age(lifetime).get_with(key, || load).await?)
-}
-
-// End of the copies.
+extracted!("docs/recipes.md", tag_time);
+extracted!("src/locks/cache/keyed.rs", Token, get_token);
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -9,58 +9,18 @@ use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError};
 use tokio::time::sleep;
 
-use crate::{Job, hosts};
+use super::{Job, hosts};
 
-pub async fn sync(client: &Client, slot: SystemTime, job: impl Job) -> Result<()> {
-    let lock = client.lock("sync");
-    if let Some(guard) = lock.try_lock().await? {
-        guard.call_to_completion(|_| lock.call_once(slot, |_| job)).await?;
-    }
-    Ok(())
-}
-
-pub async fn report(client: &Client, slot: SystemTime, job: impl Job) -> Result<()> {
-    let lock = client.lock("report");
-    let attempt = async move |_| Ok::<_, LockError>(job.await);
-    let outcome = lock.call_to_completion(|_| lock.call_once(slot, attempt)).await?;
-    outcome.unwrap_or(Ok(()))
-}
-
-pub async fn back_up(
-    client: &Client,
-    schedule: &str,
-    slot: SystemTime,
-    job: impl Job,
-) -> Result<()> {
-    let own = client.lock(format!("backup:{schedule}"));
-    let exclusively = client.lock("backup").call(|_| job);
-    own.call_to_completion(|_| own.call_once(slot, |_| exclusively)).await?;
-    Ok(())
-}
-
-fn nightly_slot(now: SystemTime) -> Result<SystemTime> {
-    let (day, due) = (24 * 3600, 23 * 3600); // 23:00 UTC
-    let seconds = now.duration_since(UNIX_EPOCH)?.as_secs() + 5; // a tick may be early
-    Ok(UNIX_EPOCH + Duration::from_secs(seconds - (seconds - due) % day))
-}
-
-fn pool(client: &Client) -> Lock {
-    client.semaphore("workers", 4).fair() // this number never changes
-}
-
-async fn set_pool_size(client: &Client, size: u32) -> Result<(), LockError> {
-    pool(client).resize(size).await
-}
-
-pub async fn run_urgent(client: &Client, job: impl Job) -> Result<()> {
-    client.fair_lock("jobs").call_to_completion(|_| job).await
-}
-
-pub async fn run_bulk(client: &Client, job: impl Job) -> Result<()> {
-    client.fair_lock("jobs:bulk").call(|_| run_urgent(client, job)).await
-}
-
-// End of the copies.
+extracted!(
+    "docs/recipes.md",
+    sync,
+    report,
+    back_up,
+    run_urgent,
+    run_bulk
+);
+extracted!("src/locks/permits.rs", pool, set_pool_size);
+extracted!("src/locks/slot/time.rs", nightly_slot);
 
 const MINUTE: Duration = Duration::from_secs(60);
 

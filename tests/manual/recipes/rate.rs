@@ -10,18 +10,10 @@ use lockwright::{Client, Held};
 use support::time::{eventually, with_timeout_after};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::slow_fleet::SlowFleet;
-use crate::{Job, hosts};
+use super::slow_fleet::SlowFleet;
+use super::{Job, hosts};
 
-pub async fn send_limited(client: &Client, request: impl Job) -> Result<()> {
-    let work = async move |held: Held| {
-        held.keep_for(Duration::from_secs(1))?; // applies even if the request fails
-        request.await
-    };
-    client.semaphore("partner-api", 5).fair().call_to_completion(work).await
-}
-
-// End of the copies.
+extracted!("docs/recipes.md", send_limited);
 
 const SECOND: Duration = Duration::from_secs(1);
 

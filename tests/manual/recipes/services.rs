@@ -10,48 +10,10 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Job, hosts};
+use super::hosts;
 
-pub fn spawn_in_order(
-    client: &Client,
-    latest: &mut HashMap<String, oneshot::Receiver<()>>,
-    key: &str,
-    job: impl Future<Output = Result<()>> + Send + 'static,
-) -> JoinHandle<Result<()>> {
-    latest.retain(|_, ended| ended.try_recv() == Err(TryRecvError::Empty));
-    let (running, ended) = oneshot::channel();
-    let previous = latest.insert(key.to_owned(), ended);
-    let lock = client.fair_lock(format!("chat:{key}"));
-    tokio::spawn(async move {
-        let _running = running; // dropped when this task ends
-        if let Some(previous) = previous {
-            let _ = previous.await;
-        }
-        lock.call_to_completion(|_| job).await
-    })
-}
-
-async fn warm_up(client: &Client, work: impl AsyncFn()) -> Result<(), LockError> {
-    let attempt = async |_| {
-        work().await;
-        Ok(())
-    };
-    match client.lock("warm-up").fail_fast().try_call(attempt).await {
-        Ok(_) => {} // `None` if another process is doing it
-        Err(LockError::Unavailable(_)) => work().await,
-        Err(error) => return Err(error),
-    }
-    Ok(())
-}
-
-pub async fn submit(client: &Client, job: impl Job) -> Result<()> {
-    let places = client.semaphore("jobs:places", 100);
-    let workers = client.semaphore("workers", 4).fair();
-    let outcome = places.try_call(|_| workers.call_to_completion(|_| job)).await?;
-    outcome.context("the queue is full")
-}
-
-// End of the copies.
+extracted!("docs/recipes.md", spawn_in_order, submit);
+extracted!("src/locks/fail_fast.rs", warm_up);
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -13,26 +13,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::slow_fleet::SlowFleet;
-use crate::{Job, hosts};
+use super::hosts;
+use super::slow_fleet::SlowFleet;
 
-pub fn trigger_rebuild(client: &Client, job: impl Job) -> JoinHandle<Result<()>> {
-    let next = client.fair_lock("rebuild:next"); // `keep_free` could retain a plain lock
-    let running = client.lock("rebuild");
-    // A task of its own, because the merged triggers depend on this one.
-    tokio::spawn(async move {
-        let Some(next) = next.try_lock().await? else {
-            return Ok(());
-        };
-        let work = async move |_| {
-            let _ = next.unlock().await; // the job must run even if that lock was lost
-            job.await
-        };
-        running.call_to_completion(work).await
-    })
-}
-
-// End of the copies.
+extracted!("docs/recipes.md", trigger_rebuild);
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,6 +1,10 @@
 //! The program of `docs/reentrancy.md`, on Redis. `tests/folder_tree` covers that page's write.
-#![allow(dead_code, reason = "guides.rs runs `main`")]
 
 mod rows;
 
-include!("../programs/reentrancy.rs");
+use std::time::Duration;
+
+use anyhow::Result;
+use lockwright::Client;
+
+extracted!("docs/reentrancy.md", descend);

@@ -9,33 +9,10 @@ use anyhow::Result;
 use lockwright::Lock;
 use tokio::time::{Instant, sleep};
 
-use crate::{Job, hosts};
+use crate::recipes::{Job, hosts};
 
-/// Returns `false` if the job was not started, so do not acknowledge it then.
-pub async fn run(queue: Lock, stop: impl Future, job: impl Job) -> Result<bool> {
-    let guard = tokio::select! {
-        biased; // starts no job once `stop` has completed
-        _ = stop => return Ok(false),
-        guard = queue.lock() => guard?,
-    };
-    guard.call_to_completion(|_| job).await.map(|()| true)
-}
-
-pub async fn run_slot(
-    lock: Lock,
-    slot: SystemTime,
-    stop: impl Future,
-    job: impl Job,
-) -> Result<bool> {
-    let guard = tokio::select! {
-        biased;
-        _ = stop => return Ok(false),
-        guard = lock.lock() => guard?,
-    };
-    guard.call_to_completion(|_| lock.call_once(slot, |_| job)).await.map(|_| true)
-}
-
-// End of the copies.
+extracted!("docs/fair-queues.md", run);
+extracted!("docs/scheduled-jobs.md", run_slot);
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,9 +1,9 @@
 //! Each of the guide's writes against every failure.
 
 use anyhow::Context;
+use support::booking::{BookingHost, check_every_failure};
 
 use super::deployment::{Handlers, Host, ROUTE};
-use super::failing_booking::{BookingHost, check_every_failure};
 use super::*;
 
 impl BookingHost for Host {

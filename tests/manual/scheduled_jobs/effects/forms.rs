@@ -13,8 +13,9 @@ use lockwright::{Client, Lock};
 use tokio_util::task::TaskTracker;
 
 use super::invoices::{BATCH, Invoices};
-use super::{SCENARIO_LIMIT, manual};
-use crate::{jobs, rate, services, stopping, triggers};
+use super::{SCENARIO_LIMIT, taught};
+use crate::recipes::{jobs, rate, services, triggers};
+use crate::scheduled_jobs::stopping;
 
 /// A column of the manual's table.
 #[derive(Clone, Copy, PartialEq)]
@@ -161,7 +162,7 @@ pub fn taught() -> Vec<Form> {
     .collect()
 }
 
-/// The guard of "Handlers that borrow". `tests/docs` runs that section's own code, on axum.
+/// The guard of "Handlers that borrow". `web_services` runs that section's own code, on axum.
 async fn write_under_guard(call: &Call) -> Result<()> {
     let guard = call.lock().timeout(Duration::from_secs(2)).fail_fast().await?;
     call.invoices.clone().job().await?;
@@ -174,7 +175,7 @@ fn writes_in_guides() -> Vec<Form> {
         Form::new("handler", OneWrite, |call| async move {
             let lock = call.lock();
             let work = async move |_| call.invoices.job().await.map(|()| StatusCode::OK);
-            ensure!(manual::write(lock, work).await == StatusCode::OK);
+            ensure!(taught::write(lock, work).await == StatusCode::OK);
             Ok(())
         })
         .takes_lock()
@@ -185,22 +186,22 @@ fn writes_in_guides() -> Vec<Form> {
         })
         .takes_lock(),
         Form::new("in order", OneWrite, |call| async move {
-            manual::run_in_turn(&call.client, 7, SCENARIO_LIMIT, call.invoices.job()).await
+            taught::run_in_turn(&call.client, 7, SCENARIO_LIMIT, call.invoices.job()).await
         })
         .waits_for("jobs")
         .leaves_receipt(),
         Form::new("fenced job in a pool", OneWrite, |call| async move {
-            manual::run_in_pool(&call.client, 7, SCENARIO_LIMIT, |_| call.invoices.job()).await
+            taught::run_in_pool(&call.client, 7, SCENARIO_LIMIT, |_| call.invoices.job()).await
         })
         .waits_for("parcel:7"),
         Form::new("write and then read", OneWrite, |call| async move {
             let load = async { Ok(String::new()) };
-            manual::update_config(&call.client, call.invoices.job(), load).await.map(drop)
+            taught::update_config(&call.client, call.invoices.job(), load).await.map(drop)
         })
         .waits_for("config")
         .leaves_receipt(),
         Form::new("skip if running", OneWrite, |call| async move {
-            manual::purge_sessions(&call.client, call.invoices.job()).await
+            taught::purge_sessions(&call.client, call.invoices.job()).await
         })
         .leaves_receipt(),
         Form::new("runner in a queue", OneWrite, |call| async move {
@@ -223,12 +224,12 @@ fn writes_in_recipes() -> Vec<Form> {
     use Shape::OneWrite;
     vec![
         Form::new("several resources", OneWrite, |call| async move {
-            manual::export(&call.client, 7, call.invoices.job()).await
+            taught::export(&call.client, 7, call.invoices.job()).await
         })
         .waits_for("tenant:7")
         .permits(2),
         Form::new("tenants", OneWrite, |call| async move {
-            manual::run_for(&call.client, 7, call.invoices.job()).await
+            taught::run_for(&call.client, 7, call.invoices.job()).await
         })
         .waits_for("tenant:7"),
         Form::new("in order per key", OneWrite, |call| async move {
@@ -261,7 +262,7 @@ fn writes_in_recipes() -> Vec<Form> {
         })
         .waits_for("rebuild"),
         Form::new("write lock", OneWrite, |call| async move {
-            manual::count_down(&call.client.rw_lock("latch"), call.invoices.job()).await
+            taught::count_down(&call.client.rw_lock("latch"), call.invoices.job()).await
         })
         .waits_for("latch")
         .leaves_receipt(),
@@ -272,7 +273,7 @@ fn short_jobs() -> Vec<Form> {
     use Shape::ShortJob;
     vec![
         Form::new("hourly", ShortJob, |call| async move {
-            manual::hourly(&call.client, call.invoices.job()).await
+            taught::hourly(&call.client, call.invoices.job()).await
         })
         .waits_for("invoices"),
         Form::new("schedule that stops", ShortJob, |call| async move {
@@ -302,25 +303,25 @@ pub fn long_jobs() -> Vec<Form> {
     use Shape::LongJob;
     vec![
         Form::new("long job on a schedule", LongJob, |call| async move {
-            manual::on_schedule(call.lock(), slot(), &call.invoices).await
+            taught::on_schedule(call.lock(), slot(), &call.invoices).await
         })
         .waits_for("invoices")
         .takes_lock()
         .scheduled(),
         Form::new("long job in a queue", LongJob, |call| async move {
-            manual::in_queue(call.queue(), &call.invoices).await
+            taught::in_queue(call.queue(), &call.invoices).await
         })
         .waits_for("jobs")
         .takes_lock(),
         Form::new("long job in a pool", LongJob, |call| async move {
-            manual::in_pool(call.pool(), call.lock(), &call.invoices).await
+            taught::in_pool(call.pool(), call.lock(), &call.invoices).await
         })
         .waits_for("invoices")
         .takes_lock(),
         Form::new("long job that skips ticks", LongJob, |call| async move {
             let lock = call.lock();
             if let Some(guard) = lock.try_lock().await? {
-                let job = |_| manual::send_unsent(&lock, &call.invoices);
+                let job = |_| taught::send_unsent(&lock, &call.invoices);
                 guard.call(|_| lock.call_once(slot(), job)).await?;
             }
             Ok(())

@@ -23,7 +23,7 @@ fn cell(shape: Shape, fault: Fault) -> &'static str {
         Shape::ShortJob => "A short scheduled job",
         Shape::LongJob => "A long job",
     };
-    let guide = include_str!("../../../docs/scheduled-jobs.md");
+    let guide = include_str!("../../../../docs/scheduled-jobs.md");
     let (_, table) = guide.split_once("## What a fault does").expect("the heading");
     let cells = |text| table.lines().find(|line| line.contains(text)).expect(text).split('|');
     let mut columns = cells(column).zip(cells(row));

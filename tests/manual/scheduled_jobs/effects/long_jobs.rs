@@ -12,9 +12,9 @@ use super::forms::{self, Call, Form, slot};
 use super::invoices::{
     BAD_INVOICE, BATCH, BEFORE_FAULT, Host, Invoices, Ledger, Rejection, WRITE_TIME,
 };
-use super::manual;
 use super::scenario::until;
-use crate::hosts;
+use super::taught;
+use crate::recipes::hosts;
 
 const CHUNK: usize = 8;
 
@@ -87,9 +87,9 @@ async fn skipping_errors_in_a_database_outage_completes_the_slot_and_repeats_inv
     result?;
     ledger.set_down(false);
 
-    manual::on_schedule(hosts[1].lock("invoices"), slot(), &open(&ledger)).await?;
+    taught::on_schedule(hosts[1].lock("invoices"), slot(), &open(&ledger)).await?;
     assert_eq!(ledger.effects().missing, BATCH - BEFORE_FAULT);
-    manual::in_queue(hosts[1].lock("invoices"), &open(&ledger)).await?;
+    taught::in_queue(hosts[1].lock("invoices"), &open(&ledger)).await?;
     assert_eq!(ledger.effects().repeated, BATCH - BEFORE_FAULT);
     Ok(())
 }

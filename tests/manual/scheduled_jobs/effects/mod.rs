@@ -18,9 +18,9 @@ mod forms;
 mod invoices;
 mod limits;
 mod long_jobs;
-mod manual;
 mod runner;
 mod scenario;
+mod taught;
 
 /// A scenario that takes this long has hung.
 const SCENARIO_LIMIT: Duration = Duration::from_secs(180);

@@ -16,46 +16,20 @@ use tokio_util::sync::CancellationToken;
 use super::SCENARIO_LIMIT;
 use super::invoices::{BATCH, Effects, Host, Invoices, Ledger};
 use super::scenario::{LEASE, until};
-use crate::hosts;
+use crate::recipes::hosts;
 
-const PERIOD: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Ends a step whose database has gone silent. Keep it above the `statement_timeout`.
-const STEP_LIMIT: Duration = Duration::from_secs(8);
-
-/// Starts with the current slot, which catches up on a run that every host has missed.
-async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
-    loop {
-        let slot = current_slot(PERIOD)?;
-        let job = |_| catch_panic(send_unsent(lock, invoices));
-        while let Err(error) = lock.call_once(slot, job).await {
-            eprintln!("the job has failed, and will be retried: {error:#}");
-            sleep(RETRY_DELAY).await;
-        }
-        println!("the slot is completed");
-        // After a run that has outlasted its period, the latest slot starts at once.
-        let until_next = (slot + PERIOD).duration_since(SystemTime::now());
-        sleep(until_next.unwrap_or_default()).await;
-    }
-}
-
-/// Otherwise one invoice that panics would end the runner on every host. Unlike a spawned task,
-/// the job still stops when its caller is dropped.
-async fn catch_panic(job: impl Future<Output = Result<()>>) -> Result<()> {
-    let outcome = AssertUnwindSafe(job).catch_unwind().await;
-    outcome.unwrap_or_else(|_| bail!("the job has panicked"))
-}
-
-/// Ends at the first error, so that an outage neither repeats many invoices nor completes the slot.
-async fn send_unsent(lock: &Lock, invoices: &Invoices) -> Result<()> {
-    for id in timeout(STEP_LIMIT, invoices.unsent()).await?? {
-        let write = invoices.clone().send_and_mark(id);
-        lock.call_to_completion(async |_| timeout(STEP_LIMIT, write).await?).await?;
-    }
-    Ok(())
-}
-
-// End of the copies.
+extracted!(
+    "examples/invoice_runner.rs",
+    PERIOD,
+    RETRY_DELAY,
+    STEP_LIMIT
+);
+extracted!(
+    "examples/invoice_runner.rs",
+    run_every_slot,
+    catch_panic,
+    send_unsent
+);
 
 /// Calls `fault` within a write of the first host, and returns once every invoice is marked.
 /// `stop_first` drops the loop of that host.
