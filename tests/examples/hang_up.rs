@@ -8,12 +8,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use client_support::clients::wait_for_waiters;
 use lockwright::{Client, Held, LockError};
-use support::server::Server;
-use support::service::Service;
+use support::database::{Servers, connect};
 use support::time::with_timeout;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-use tokio_postgres::{Client as Connection, NoTls};
+use tokio_postgres::Client as Connection;
 
 const SEAT: &str = "seat:1";
 
@@ -90,22 +89,22 @@ impl Host {
 struct Fleet {
     first: Host,
     second: Host,
-    control: Connection,
-    _redis: Option<Server>,
-    _database: Service,
+    servers: Servers,
 }
 
 impl Fleet {
     /// Returns once the first host's caller has hung up. Its `COMMIT` is still waiting.
     async fn after_hang_up(method: Method, fence: Fence) -> Result<Self> {
-        let database = Service::postgres();
-        let redis = (fence != Fence::Statement).then(Server::start);
-        let lock_url = redis.as_ref().map_or_else(|| database.url(), Server::url);
+        let servers = Servers::start().await?;
+        let lock_url = match fence {
+            Fence::Statement => servers.database_url.clone(),
+            _ => servers.redis.url(),
+        };
         let host = async |name| {
             anyhow::Ok(Host {
                 name,
                 client: Client::connect(&lock_url).await?,
-                connection: Arc::new(Mutex::new(connect(&database).await?)),
+                connection: Arc::new(Mutex::new(connect(&servers.database_url).await?)),
                 method,
                 fence,
             })
@@ -113,11 +112,9 @@ impl Fleet {
         let fleet = Self {
             first: host("first").await?,
             second: host("second").await?,
-            control: connect(&database).await?,
-            _redis: redis,
-            _database: database,
+            servers,
         };
-        fleet.control.batch_execute(SCHEMA).await?;
+        fleet.servers.database.batch_execute(SCHEMA).await?;
         let handler = fleet.first.request();
         fleet.wait_for_blocked("advisory").await?;
         handler.abort();
@@ -128,7 +125,7 @@ impl Fleet {
     async fn wait_for_blocked(&self, lock_type: &str) -> Result<()> {
         let query = "SELECT FROM pg_locks WHERE locktype = $1 AND NOT granted";
         with_timeout("a blocked statement", async {
-            while self.control.query(query, &[&lock_type]).await?.is_empty() {}
+            while self.servers.database.query(query, &[&lock_type]).await?.is_empty() {}
             Ok(())
         })
         .await
@@ -150,25 +147,23 @@ impl Fleet {
     }
 
     async fn finish_commit(&self) -> Result<()> {
-        self.control.batch_execute("SELECT pg_advisory_unlock(1)").await?;
+        self.servers.database.batch_execute("SELECT pg_advisory_unlock(1)").await?;
         // The reply to this follows that to the `COMMIT`.
         Ok(self.first.connection.lock().await.batch_execute("").await?)
     }
 
     async fn bookings(&self) -> Result<Vec<String>> {
-        let rows = self.control.query("SELECT host FROM booking ORDER BY host", &[]).await?;
+        let rows = self
+            .servers
+            .database
+            .query("SELECT host FROM booking ORDER BY host", &[])
+            .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 }
 
-async fn connect(database: &Service) -> Result<Connection> {
-    let (connection, driver) = tokio_postgres::connect(&database.url(), NoTls).await?;
-    tokio::spawn(driver);
-    Ok(connection)
-}
-
 #[tokio::test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn call_to_completion_books_once() -> Result<()> {
     let fleet = Fleet::after_hang_up(Method::CallToCompletion, Fence::None).await?;
     fleet.assert_still_locked().await?;
@@ -181,7 +176,7 @@ async fn call_to_completion_books_once() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn call_books_twice() -> Result<()> {
     let fleet = Fleet::after_hang_up(Method::Call, Fence::None).await?;
     with_timeout("the retry", fleet.second.request()).await??;
@@ -191,7 +186,7 @@ async fn call_books_twice() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn fence_before_the_read_books_once() -> Result<()> {
     let fleet = Fleet::after_hang_up(Method::Call, Fence::BeforeRead).await?;
     let retry = fleet.retry_up_to_the_fence().await?;
@@ -202,7 +197,7 @@ async fn fence_before_the_read_books_once() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn fence_after_the_read_books_twice() -> Result<()> {
     let fleet = Fleet::after_hang_up(Method::Call, Fence::AfterRead).await?;
     let retry = fleet.retry_up_to_the_fence().await?;
@@ -213,7 +208,7 @@ async fn fence_after_the_read_books_twice() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn call_to_completion_with_a_fence_books_once_after_a_loss() -> Result<()> {
     let fleet = Fleet::after_hang_up(Method::CallToCompletion, Fence::BeforeRead).await?;
     let operator = &fleet.second.client;
@@ -226,7 +221,7 @@ async fn call_to_completion_with_a_fence_books_once_after_a_loss() -> Result<()>
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn fence_statement_books_once() -> Result<()> {
     let fleet = Fleet::after_hang_up(Method::Call, Fence::Statement).await?;
     fleet.assert_still_locked().await?;

@@ -2,6 +2,7 @@
 //!
 //! The handlers have no hooks, so the database and the network cause each failure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -9,9 +10,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::database::{connect, create_database, create_tables, until_blocked};
+use crate::database::{Servers, create_tables};
 use crate::failures::{Failure, Network, run_each};
-use crate::server::Server;
 use crate::service::Service;
 use crate::time::with_timeout_after;
 
@@ -34,7 +34,7 @@ pub fn check_every_failure<H: BookingHost>(
     status_after_panic: Option<u16>,
     start: impl AsyncFn(&str, &str) -> Result<H> + Sync,
 ) {
-    let postgres = Service::postgres();
+    let postgres = Arc::new(Service::postgres());
     run_each(&Failure::ALL, async |failure| {
         let mut case = Case::start(&postgres, failure, &start).await?;
         match failure {
@@ -91,32 +91,28 @@ struct Case<H> {
     failing: H,
     other: H,
     to_redis: Network,
-    to_database: Network,
-    redis: Server,
-    database: tokio_postgres::Client,
+    /// Its network carries only the connections to the database, which can fail separately.
+    servers: Servers,
 }
 
 impl<H: BookingHost> Case<H> {
     async fn start(
-        postgres: &Service,
+        postgres: &Arc<Service>,
         failure: Failure,
         start: &impl AsyncFn(&str, &str) -> Result<H>,
     ) -> Result<Self> {
-        let (redis, url) = (Server::start(), create_database(postgres).await?);
-        let database = connect(&url).await?;
-        create_tables(&database, &["writing.md", "web-services.md"]).await?;
+        let mut servers = Servers::start_on(postgres).await?;
+        create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
         // The long lease keeps an expiry from passing for a release.
         let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
         let lease = if host_dies { "?lease=6s" } else { "?lease=5m" };
-        let (mut to_redis, mut to_database) = (Network::default(), Network::default());
-        let redis_url = to_redis.route(&redis.url()) + lease;
+        let mut to_redis = Network::default();
+        let redis_url = to_redis.route(&servers.redis.url()) + lease;
         let case = Self {
-            failing: start(&redis_url, &to_database.route(&url)).await?,
-            other: start(&redis.url(), &url).await?,
+            failing: start(&redis_url, &servers.routed_database_url()).await?,
+            other: start(&servers.redis.url(), &servers.database_url).await?,
             to_redis,
-            to_database,
-            redis,
-            database,
+            servers,
         };
         // Connects the client, and creates the fence's row.
         assert_eq!(answer(&case.failing, 1, &[500, 503]).await?, Some(200));
@@ -126,7 +122,7 @@ impl<H: BookingHost> Case<H> {
 
     async fn execute(&self, sql: &str) -> Result<()> {
         let sql = sql.replace("$bookings", H::BOOKINGS).replace("$fences", H::FENCES);
-        Ok(self.database.batch_execute(&sql).await?)
+        Ok(self.servers.database.batch_execute(&sql).await?)
     }
 
     /// Returns a request that waits for [`RESUME`].
@@ -146,7 +142,7 @@ impl<H: BookingHost> Case<H> {
         loop {
             let mut request = Request::send(&self.failing, 1).await?;
             tokio::select! {
-                blocked = until_blocked(&self.database, 1) => return blocked.map(|()| request),
+                blocked = self.servers.until_blocked(1) => return blocked.map(|()| request),
                 status = request.status() => assert_eq!(status?, Some(503)),
             }
         }
@@ -157,11 +153,11 @@ impl<H: BookingHost> Case<H> {
         let expected = |customer| Some(if customer == winner { 200 } else { 409 });
         assert_eq!(answer(&self.other, 2, &[500, 503]).await?, expected(2));
         self.to_redis.heal();
-        self.to_database.heal();
+        self.servers.network.heal();
         assert_eq!(answer(&self.failing, 1, &[500, 503]).await?, expected(1));
         let select = format!("SELECT customer FROM {}", H::BOOKINGS);
         assert_eq!(
-            self.database.query_one(&select, &[]).await?.get::<_, i64>(0),
+            self.servers.database.query_one(&select, &[]).await?.get::<_, i64>(0),
             winner
         );
         Ok(())
@@ -190,7 +186,7 @@ impl<H: BookingHost> Case<H> {
     }
 
     async fn database_goes_silent(&self) -> Result<()> {
-        self.to_database.go_silent();
+        self.servers.network.go_silent();
         assert_eq!(answer(&self.failing, 1, &[503]).await?, Some(500));
         self.assert_seat_goes_to(2).await
     }
@@ -205,13 +201,13 @@ impl<H: BookingHost> Case<H> {
 
     async fn redis_restarts(&mut self) -> Result<()> {
         let _request = self.start_booking(PauseIn::Commit).await?;
-        self.redis.restart();
+        self.servers.redis.restart();
         self.assert_next_holder_waits_for_the_commit().await
     }
 
     async fn assert_next_holder_waits_for_the_commit(&self) -> Result<()> {
         let overlap = async {
-            until_blocked(&self.database, 2).await?;
+            self.servers.until_blocked(2).await?;
             self.execute(RESUME).await
         };
         tokio::try_join!(self.assert_seat_goes_to(1), overlap)?;
@@ -229,7 +225,7 @@ impl<H: BookingHost> Case<H> {
     async fn host_dies(&self, cut_off: fn(&Network)) -> Result<()> {
         let _request = self.start_booking(PauseIn::Insert).await?;
         cut_off(&self.to_redis);
-        cut_off(&self.to_database);
+        cut_off(&self.servers.network);
         self.execute(RESUME).await?;
         self.assert_seat_goes_to(2).await
     }

@@ -1,15 +1,63 @@
-//! The PostgreSQL database in which the guides' code keeps its data.
+//! The PostgreSQL database in which the guides' code keeps its data, and the Redis beside it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls};
 
+use crate::failures::Network;
+use crate::server::Server;
 use crate::service::Service;
 use crate::time::with_timeout;
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
+
+/// What the hosts of one test share: Redis for their locks, and an empty database for their data.
+pub struct Servers {
+    pub redis: Server,
+    /// The test's own connection, which has no timeouts.
+    pub database: Client,
+    pub database_url: String,
+    /// Carries the connections to the routed URLs, which are for the host that fails.
+    pub network: Network,
+    _postgres: Arc<Service>,
+}
+
+impl Servers {
+    pub async fn start() -> Result<Self> {
+        let postgres = Arc::new(Service::postgres());
+        Self::start_with(postgres.url(), postgres).await
+    }
+
+    /// Creates a database on a server that concurrent cases share.
+    pub async fn start_on(postgres: &Arc<Service>) -> Result<Self> {
+        Self::start_with(create_database(postgres).await?, postgres.clone()).await
+    }
+
+    async fn start_with(database_url: String, postgres: Arc<Service>) -> Result<Self> {
+        Ok(Self {
+            redis: Server::start(),
+            database: connect(&database_url).await?,
+            database_url,
+            network: Network::default(),
+            _postgres: postgres,
+        })
+    }
+
+    pub fn routed_redis_url(&mut self) -> String {
+        self.network.route(&self.redis.url())
+    }
+
+    pub fn routed_database_url(&mut self) -> String {
+        self.network.route(&self.database_url)
+    }
+
+    pub async fn until_blocked(&self, transactions: usize) -> Result<()> {
+        until_blocked(&self.database, transactions).await
+    }
+}
 
 pub async fn connect(url: &str) -> Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;

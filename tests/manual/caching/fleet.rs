@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::Client;
-use support::database::{connect, create_database, until_blocked};
-use support::failures::Network;
-use support::server::Server;
-use support::service::Service;
+use support::database::{Servers, connect};
 use support::time::with_timeout_after;
 use tokio::task::JoinHandle;
 use tokio_postgres::Client as Connection;
@@ -56,35 +53,26 @@ pub struct Fleet {
     /// The process that a failure strikes.
     pub victim: Host,
     pub survivor: Host,
-    /// The victim's way to the database, and after `route_locks` to Redis as well.
-    pub network: Network,
-    pub control: Connection,
     blocker: Connection,
-    pub database_url: String,
-    pub redis: Server,
+    /// The victim's way to the database is routed, and after `route_locks` that to Redis as well.
+    pub servers: Servers,
 }
 
 impl Fleet {
-    pub async fn start(postgres: &Service) -> Result<Self> {
-        let (redis, mut network) = (Server::start(), Network::default());
-        let database_url = create_database(postgres).await?;
-        let control = connect(&database_url).await?;
-        control.batch_execute(&format!("{SCHEMA}; {COMMIT_TRIGGER}")).await?;
+    pub async fn start(mut servers: Servers) -> Result<Self> {
+        servers.database.batch_execute(&format!("{SCHEMA}; {COMMIT_TRIGGER}")).await?;
         Ok(Self {
-            victim: Host::connect(&redis.url(), &network.route(&database_url)).await?,
-            survivor: Host::connect(&redis.url(), &database_url).await?,
-            network,
-            control,
-            blocker: connect(&database_url).await?,
-            database_url,
-            redis,
+            victim: Host::connect(&servers.redis.url(), &servers.routed_database_url()).await?,
+            survivor: Host::connect(&servers.redis.url(), &servers.database_url).await?,
+            blocker: connect(&servers.database_url).await?,
+            servers,
         })
     }
 
-    /// Replaces the victim with one that reaches both servers through `network`.
+    /// Replaces the victim with one that reaches both servers through the network that can fail.
     pub async fn route_locks(&mut self, url_options: &str) -> Result<()> {
-        let locks_url = self.network.route(&self.redis.url()) + url_options;
-        self.victim = Host::connect(&locks_url, &self.network.route(&self.database_url)).await?;
+        let locks_url = self.servers.routed_redis_url() + url_options;
+        self.victim = Host::connect(&locks_url, &self.servers.routed_database_url()).await?;
         Ok(())
     }
 
@@ -96,7 +84,7 @@ impl Fleet {
     ) -> Result<JoinHandle<T>> {
         self.blocker.batch_execute(&format!("BEGIN; {statement}")).await?;
         let caller = tokio::spawn(call);
-        until_blocked(&self.control, 1).await?;
+        self.servers.until_blocked(1).await?;
         Ok(caller)
     }
 
@@ -109,7 +97,7 @@ impl Fleet {
         let select = "SELECT cents FROM example_price WHERE id = 1 FOR SHARE";
         Ok(finish(
             "the transaction to end",
-            self.control.query_one(select, &[]),
+            self.servers.database.query_one(select, &[]),
         )
         .await?
         .get(0))
@@ -124,7 +112,7 @@ impl Fleet {
             .read_through_after(Duration::from_millis(100));
         let load = async {
             let select = "SELECT cents FROM example_price WHERE id = 1";
-            anyhow::Ok(self.control.query_one(select, &[]).await?.get(0))
+            anyhow::Ok(self.servers.database.query_one(select, &[]).await?.get(0))
         };
         Ok(*finish("the lookup", prices.get("1", load)).await?)
     }

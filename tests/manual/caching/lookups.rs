@@ -1,10 +1,11 @@
 //! The guide's `price` and `page` against the list of failures.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use lockwright::{Client, LoadError, LockError};
-use support::database::until;
+use support::database::{Servers, until};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::{with_timeout, with_timeout_after};
@@ -48,9 +49,9 @@ fn key_can_be_written_after_each_failure_of_a_page() {
 }
 
 fn run_each_failure(lookup: Lookup) {
-    let postgres = Service::postgres();
+    let postgres = Arc::new(Service::postgres());
     run_each(&Failure::ALL, async |failure| {
-        let fleet = &mut Fleet::start(&postgres).await?;
+        let fleet = &mut Fleet::start(Servers::start_on(&postgres).await?).await?;
         match failure {
             Failure::WorkFails => connection_breaks(fleet, lookup).await?,
             Failure::WorkPanics => load_panics(fleet, lookup).await?,
@@ -77,15 +78,19 @@ fn assert_fails_with(result: Result<Option<i32>>, text: &str) {
 
 /// Changes the price to 7 without its lock, so that only a new load returns that.
 async fn change_unnoticed(fleet: &Fleet) -> Result<()> {
-    Ok(fleet.control.batch_execute("UPDATE example_price SET cents = 7").await?)
+    Ok(fleet
+        .servers
+        .database
+        .batch_execute("UPDATE example_price SET cents = 7")
+        .await?)
 }
 
 async fn connection_breaks(fleet: &Fleet, lookup: Lookup) -> Result<()> {
     let caller = fleet.block(AT_SELECT, lookup.run(fleet)).await?;
-    fleet.network.kill();
+    fleet.servers.network.kill();
     assert!(caller.await?.is_err());
     fleet.unblock().await?;
-    fleet.network.heal();
+    fleet.servers.network.heal();
     assert_eq!(lookup.run(fleet).await?, Some(100));
     Ok(())
 }
@@ -94,7 +99,7 @@ async fn connection_breaks(fleet: &Fleet, lookup: Lookup) -> Result<()> {
 async fn load_panics(fleet: &Fleet, lookup: Lookup) -> Result<()> {
     let set_null = "ALTER TABLE example_price ALTER cents DROP NOT NULL;
         UPDATE example_price SET cents = NULL";
-    fleet.control.batch_execute(set_null).await?;
+    fleet.servers.database.batch_execute(set_null).await?;
     assert!(tokio::spawn(lookup.run(fleet)).await.unwrap_err().is_panic());
     change_unnoticed(fleet).await?;
     assert_eq!(lookup.run(fleet).await?, Some(7));
@@ -104,7 +109,7 @@ async fn load_panics(fleet: &Fleet, lookup: Lookup) -> Result<()> {
 async fn database_goes_silent(fleet: &Fleet, lookup: Lookup) -> Result<()> {
     let started = Instant::now();
     let caller = fleet.block(AT_SELECT, lookup.run(fleet)).await?;
-    fleet.network.go_silent();
+    fleet.servers.network.go_silent();
     fleet.unblock().await?;
     finish("the write", fleet.survivor.write()).await?;
     assert!(started.elapsed().as_secs() >= 6, "the write did not wait");
@@ -136,7 +141,7 @@ async fn host_fails(fleet: &mut Fleet, lookup: Lookup, fail: fn(&Network)) -> Re
     fleet.route_locks("").await?;
     let started = Instant::now();
     assert_eq!(lookup.run(fleet).await?, Some(100));
-    fail(&fleet.network);
+    fail(&fleet.servers.network);
     assert_eq!(fleet.survivor.price().await?, 100);
     // After a slow renewal, a cache has the client's lease instead of its own.
     with_timeout_after("the write", Duration::from_secs(30), fleet.survivor.write()).await?;
@@ -150,14 +155,22 @@ async fn redis_restarts(fleet: &mut Fleet, lookup: Lookup) -> Result<()> {
     assert_eq!(lookup.run(fleet).await?, Some(100));
     change_unnoticed(fleet).await?;
     assert_eq!(lookup.run(fleet).await?, Some(100));
-    fleet.redis.restart();
+    fleet.servers.redis.restart();
     until("a reload", async || Ok(lookup.run(fleet).await? == Some(7))).await
 }
 
 async fn query_is_refused(fleet: &Fleet, lookup: Lookup) -> Result<()> {
-    fleet.control.batch_execute("ALTER TABLE example_price RENAME TO away").await?;
+    fleet
+        .servers
+        .database
+        .batch_execute("ALTER TABLE example_price RENAME TO away")
+        .await?;
     assert_fails_with(lookup.run(fleet).await, "does not exist");
-    fleet.control.batch_execute("ALTER TABLE away RENAME TO example_price").await?;
+    fleet
+        .servers
+        .database
+        .batch_execute("ALTER TABLE away RENAME TO example_price")
+        .await?;
     assert_eq!(lookup.run(fleet).await?, Some(100));
     Ok(())
 }
@@ -182,11 +195,10 @@ async fn dead_reader_delays_a_write_for_about_six_seconds() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn outage_fails_writes_and_lookups_unless_they_read_through() -> Result<()> {
-    let postgres = Service::postgres();
-    let mut fleet = Fleet::start(&postgres).await?;
+    let mut fleet = Fleet::start(Servers::start().await?).await?;
     assert_eq!(fleet.survivor.price().await?, 100);
     let started = Instant::now();
-    fleet.redis.kill();
+    fleet.servers.redis.kill();
 
     // Hits continue until the client has seen its connection close.
     let lookups = async {
@@ -212,8 +224,7 @@ async fn outage_fails_writes_and_lookups_unless_they_read_through() -> Result<()
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn page_in_a_spawned_task_keeps_the_order_of_its_ids() -> Result<()> {
-    let postgres = Service::postgres();
-    let fleet = Fleet::start(&postgres).await?;
+    let fleet = Fleet::start(Servers::start().await?).await?;
     let shop = fleet.survivor.shop.clone();
     let page = tokio::spawn(async move { shop.page(&[2, 9, 1, 2]).await });
     assert_eq!(page.await??, [Some(250), None, Some(100), Some(250)]);

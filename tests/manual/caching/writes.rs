@@ -1,12 +1,13 @@
 //! The guide's `raise_price` against the list of failures.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::LockError;
-use support::database::{connect, until};
+use support::database::{Servers, connect, until};
 use support::failover::{Failover, Route};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
@@ -24,9 +25,9 @@ use super::fleet::{AFTER_UPDATE, AT_COMMIT, Fleet, Host, finish};
 #[test]
 #[ignore = "needs PostgreSQL and Redis"]
 fn next_write_succeeds_and_is_seen_after_each_failure() {
-    let postgres = Service::postgres();
+    let postgres = Arc::new(Service::postgres());
     run_each(&Failure::ALL, async |failure| {
-        let fleet = &mut Fleet::start(&postgres).await?;
+        let fleet = &mut Fleet::start(Servers::start_on(&postgres).await?).await?;
         assert_eq!(fleet.survivor.price().await?, 100);
         match failure {
             Failure::WorkFails => connection_breaks_during_commit(fleet).await?,
@@ -65,7 +66,7 @@ async fn assert_stale_once_committed(fleet: &Fleet) -> Result<()> {
 
 async fn connection_breaks_during_commit(fleet: &Fleet) -> Result<()> {
     let write = fleet.block(AT_COMMIT, fleet.victim.write()).await?;
-    fleet.network.kill();
+    fleet.servers.network.kill();
     assert!(finish("the write", write).await?.is_err());
     assert_stale_once_committed(fleet).await
 }
@@ -94,7 +95,7 @@ async fn write_panics(fleet: &Fleet) -> Result<()> {
 async fn database_goes_silent(fleet: &Fleet) -> Result<()> {
     let started = Instant::now();
     let write = fleet.block(AFTER_UPDATE, fleet.victim.write()).await?;
-    fleet.network.go_silent();
+    fleet.servers.network.go_silent();
     fleet.unblock().await?;
     assert_eq!(fleet.survivor.price().await?, 100);
     assert!(started.elapsed().as_secs() >= 8, "the lookup did not wait");
@@ -121,7 +122,7 @@ async fn host_fails(fleet: &mut Fleet, fail: fn(&Network)) -> Result<()> {
     fleet.route_locks("?lease=8s").await?;
     let started = Instant::now();
     fleet.block(AFTER_UPDATE, fleet.victim.write()).await?;
-    fail(&fleet.network);
+    fail(&fleet.servers.network);
     fleet.unblock().await?;
     assert_eq!(fleet.read_through().await?, 100);
     assert_eq!(fleet.survivor.price().await?, 100);
@@ -132,7 +133,7 @@ async fn host_fails(fleet: &mut Fleet, fail: fn(&Network)) -> Result<()> {
 
 async fn redis_restarts(fleet: &mut Fleet) -> Result<()> {
     let write = fleet.block(AT_COMMIT, fleet.victim.write()).await?;
-    fleet.redis.restart();
+    fleet.servers.redis.restart();
     assert_eq!(fleet.survivor.price().await?, 100);
     fleet.unblock().await?;
     let error = finish("the write", write).await?.unwrap_err().downcast()?;
@@ -145,7 +146,7 @@ async fn redis_restarts(fleet: &mut Fleet) -> Result<()> {
 
 async fn second_statement_is_refused(fleet: &Fleet) -> Result<()> {
     let constraint = "ALTER TABLE example_price_change ADD CHECK (cents < 20)";
-    fleet.control.batch_execute(constraint).await?;
+    fleet.servers.database.batch_execute(constraint).await?;
     let error = format!("{:#}", fleet.victim.write().await.unwrap_err());
     assert!(error.contains("check constraint"), "{error}");
     assert_eq!(fleet.victim.price().await?, 100);
@@ -175,11 +176,10 @@ async fn write_on_the_old_primary_is_seen_once_its_writer_has_moved() -> Result<
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn commit_whose_connection_breaks_leaves_the_price_stale_until_max_age() -> Result<()> {
-    let postgres = Service::postgres();
-    let mut fleet = Fleet::start(&postgres).await?;
+    let mut fleet = Fleet::start(Servers::start().await?).await?;
     let locks = format!("memory://{}", fastrand::u64(..));
-    fleet.victim = Host::connect(&locks, &fleet.network.route(&fleet.database_url)).await?;
-    fleet.survivor = Host::connect(&locks, &fleet.database_url).await?;
+    fleet.victim = Host::connect(&locks, &fleet.servers.routed_database_url()).await?;
+    fleet.survivor = Host::connect(&locks, &fleet.servers.database_url).await?;
     connection_breaks_during_commit(&fleet).await?;
 
     time::pause();
@@ -192,8 +192,7 @@ async fn commit_whose_connection_breaks_leaves_the_price_stale_until_max_age() -
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn waiting_writers_leave_the_pool_to_loads() -> Result<()> {
-    let postgres = Service::postgres();
-    let fleet = Fleet::start(&postgres).await?;
+    let fleet = Fleet::start(Servers::start().await?).await?;
     let blocker = fleet.survivor.client.rw_lock("prices:1").write().await?;
     let writes: Vec<_> = (0..POOL_SIZE).map(|_| tokio::spawn(fleet.victim.write())).collect();
     wait_for_waiters(&fleet.survivor.client, "prices:1", 1).await;

@@ -1,12 +1,9 @@
 //! Hosts that run the guide's loop on Redis and PostgreSQL. A test can pause any job while it runs.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
-use support::database::{connect, create_database, create_tables, until, until_blocked};
+use support::database::{Servers, create_tables, until};
 use support::failures::{Failure, REFUSED_STATEMENT};
-use support::server::Server;
-use support::service::Service;
 use support::time::with_timeout;
 use tokio::task::JoinHandle;
 use tokio_postgres::Transaction;
@@ -64,38 +61,24 @@ impl Host {
 }
 
 pub struct Fleet {
-    pub redis: Server,
-    _postgres: Arc<Service>,
-    pub database_url: String,
-    pub database: tokio_postgres::Client,
+    pub servers: Servers,
 }
 
 impl Fleet {
-    pub async fn start() -> Result<Self> {
-        Self::start_on(Arc::new(Service::postgres())).await
-    }
-
-    pub async fn start_on(postgres: Arc<Service>) -> Result<Self> {
-        let (redis, database_url) = (Server::start(), create_database(&postgres).await?);
-        let database = connect(&database_url).await?;
-        create_tables(&database, &["writing.md", "fair-queues.md"]).await?;
-        database.batch_execute(RECORDS).await?;
-        Ok(Self {
-            redis,
-            _postgres: postgres,
-            database_url,
-            database,
-        })
+    pub async fn start(servers: Servers) -> Result<Self> {
+        create_tables(&servers.database, &["writing.md", "fair-queues.md"]).await?;
+        servers.database.batch_execute(RECORDS).await?;
+        Ok(Self { servers })
     }
 
     pub async fn host(&self) -> Result<Host> {
-        Host::start(&self.redis.url(), &self.database_url).await
+        Host::start(&self.servers.redis.url(), &self.servers.database_url).await
     }
 
     pub async fn submit(&self, versions: RangeInclusive<i64>) -> Result<()> {
         for version in versions {
             let insert = "INSERT INTO job (version) VALUES ($1)";
-            self.database.execute(insert, &[&version.to_string()]).await?;
+            self.servers.database.execute(insert, &[&version.to_string()]).await?;
         }
         Ok(())
     }
@@ -103,26 +86,31 @@ impl Fleet {
     /// Gives every run of a job this defect: [`HIDES_REFUSAL`], or the name of a [`Failure`].
     pub async fn spoil(&self, id: i64, defect: &str) -> Result<()> {
         let append = "UPDATE job SET version = version || ' ' || $2 WHERE id = $1";
-        assert_eq!(self.database.execute(append, &[&id, &defect]).await?, 1);
+        assert_eq!(
+            self.servers.database.execute(append, &[&id, &defect]).await?,
+            1
+        );
         Ok(())
     }
 
     pub async fn pause(&self, version: i64) -> Result<()> {
-        self.database.execute("SELECT pg_advisory_lock($1)", &[&version]).await?;
+        self.servers
+            .database
+            .execute("SELECT pg_advisory_lock($1)", &[&version])
+            .await?;
         Ok(())
     }
 
     pub async fn resume(&self, version: i64) -> Result<()> {
-        self.database.execute("SELECT pg_advisory_unlock($1)", &[&version]).await?;
+        self.servers
+            .database
+            .execute("SELECT pg_advisory_unlock($1)", &[&version])
+            .await?;
         Ok(())
     }
 
-    pub async fn until_blocked(&self, transactions: usize) -> Result<()> {
-        until_blocked(&self.database, transactions).await
-    }
-
     pub async fn until_queued(&self, hosts: usize) -> Result<()> {
-        let observer = Client::connect(self.redis.url()).await?;
+        let observer = Client::connect(self.servers.redis.url()).await?;
         let are_queued = async || {
             let locks = observer.inspect("deploys").await?;
             Ok(locks.iter().any(|lock| lock.waiters.len() == hosts))
@@ -132,13 +120,23 @@ impl Fleet {
 
     /// Waits until no job is left, and returns the versions in the order in which they ran.
     pub async fn deployed(&self) -> Result<Vec<i64>> {
-        let is_empty = async || Ok(self.database.query("SELECT FROM job", &[]).await?.is_empty());
+        let is_empty =
+            async || Ok(self.servers.database.query("SELECT FROM job", &[]).await?.is_empty());
         until("the last job", is_empty).await?;
-        let rows = self.database.query("SELECT version FROM deployed ORDER BY run", &[]).await?;
+        let rows = self
+            .servers
+            .database
+            .query("SELECT version FROM deployed ORDER BY run", &[])
+            .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     pub async fn runs(&self) -> Result<i64> {
-        Ok(self.database.query_one("SELECT last_value FROM runs", &[]).await?.get(0))
+        Ok(self
+            .servers
+            .database
+            .query_one("SELECT last_value FROM runs", &[])
+            .await?
+            .get(0))
     }
 }

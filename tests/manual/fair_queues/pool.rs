@@ -1,7 +1,7 @@
 //! The fenced jobs of a pool run together only if each fences a lock of its own.
 
 use futures_util::future::try_join_all;
-use support::database::connect;
+use support::database::{Servers, connect};
 
 use super::fleet::Fleet;
 use super::queue::NO_LIMIT;
@@ -20,7 +20,7 @@ async fn write(database_url: String, held: Held) -> Result<()> {
 
 /// Waits until four jobs are in their transactions, and returns how many have passed the fence.
 async fn count_running(fleet: &Fleet) -> Result<i64> {
-    fleet.until_blocked(4).await?;
+    fleet.servers.until_blocked(4).await?;
     let running = fleet.runs().await?;
     fleet.resume(1).await?;
     Ok(running)
@@ -29,10 +29,10 @@ async fn count_running(fleet: &Fleet) -> Result<i64> {
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn jobs_that_fence_their_own_locks_run_four_at_a_time() -> Result<()> {
-    let fleet = Fleet::start().await?;
-    let client = Client::connect(fleet.redis.url()).await?;
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    let client = Client::connect(fleet.servers.redis.url()).await?;
     fleet.pause(1).await?;
-    let url = fleet.database_url.clone();
+    let url = fleet.servers.database_url.clone();
     let write = move |held| write(url, held);
     let jobs = try_join_all((0..6).map(|id| run_in_pool(&client, id, NO_LIMIT, write.clone())));
     let (_, running) = tokio::try_join!(jobs, count_running(&fleet))?;
@@ -44,10 +44,10 @@ async fn jobs_that_fence_their_own_locks_run_four_at_a_time() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn jobs_that_fence_the_pool_run_one_at_a_time() -> Result<()> {
-    let fleet = Fleet::start().await?;
-    let workers = Client::connect(fleet.redis.url()).await?.semaphore("workers", 4).fair();
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    let workers = Client::connect(fleet.servers.redis.url()).await?.semaphore("workers", 4).fair();
     fleet.pause(1).await?;
-    let write = |held| write(fleet.database_url.clone(), held);
+    let write = |held| write(fleet.servers.database_url.clone(), held);
     let jobs = try_join_all((0..4).map(|_| workers.call_to_completion(write)));
     let (_, running) = tokio::try_join!(jobs, count_running(&fleet))?;
     assert_eq!(running, 1);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use support::database::{connect, until};
+use support::database::{Servers, connect, until};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::with_timeout_after;
@@ -13,11 +13,11 @@ use super::*;
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn rolling_restart_keeps_the_order() -> Result<()> {
-    let fleet = Fleet::start().await?;
+    let fleet = Fleet::start(Servers::start().await?).await?;
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
     let holder = fleet.host().await?;
-    fleet.until_blocked(1).await?;
+    fleet.servers.until_blocked(1).await?;
     let waiters = [fleet.host().await?, fleet.host().await?];
 
     // Waiters leave at once, and their replacements join at the back.
@@ -52,7 +52,7 @@ async fn rolling_restart_keeps_the_order() -> Result<()> {
 fn each_failure_keeps_the_order() {
     let postgres = Arc::new(Service::postgres());
     run_each(&Failure::ALL, async |failure| {
-        let fleet = Fleet::start_on(postgres.clone()).await?;
+        let fleet = Fleet::start(Servers::start_on(&postgres).await?).await?;
         match failure {
             Failure::WorkFails
             | Failure::WorkPanics
@@ -74,7 +74,11 @@ fn each_failure_keeps_the_order() {
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn ok_after_a_failed_statement_does_not_remove_the_job() -> Result<()> {
-    hopeless_job_repeats_until_it_is_deleted(Fleet::start().await?, HIDES_REFUSAL).await
+    hopeless_job_repeats_until_it_is_deleted(
+        Fleet::start(Servers::start().await?).await?,
+        HIDES_REFUSAL,
+    )
+    .await
 }
 
 /// There is only one host, so its loop has to survive.
@@ -83,9 +87,9 @@ async fn hopeless_job_repeats_until_it_is_deleted(fleet: Fleet, defect: &str) ->
     fleet.spoil(1, defect).await?;
     let host = fleet.host().await?;
     until("a second run", async || Ok(fleet.runs().await? >= 2)).await?;
-    assert!(fleet.database.query("SELECT FROM deployed", &[]).await?.is_empty());
+    assert!(fleet.servers.database.query("SELECT FROM deployed", &[]).await?.is_empty());
 
-    let delete = fleet.database.execute("DELETE FROM job WHERE id = 1", &[]);
+    let delete = fleet.servers.database.execute("DELETE FROM job WHERE id = 1", &[]);
     assert_eq!(
         with_timeout_after("that run to end", WRITE_LIMIT, delete).await?,
         1
@@ -98,7 +102,7 @@ async fn job_of_a_dropped_loop_finishes(fleet: Fleet) -> Result<()> {
     fleet.pause(1).await?;
     fleet.submit(1..=3).await?;
     let dropped = fleet.host().await?;
-    fleet.until_blocked(1).await?;
+    fleet.servers.until_blocked(1).await?;
     dropped.process.abort();
     assert!(dropped.process.await.is_err());
     fleet.resume(1).await?;
@@ -112,12 +116,12 @@ async fn second_holder_waits_at_the_fence(mut fleet: Fleet) -> Result<()> {
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
     let _hosts = [fleet.host().await?, fleet.host().await?];
-    fleet.until_blocked(1).await?;
+    fleet.servers.until_blocked(1).await?;
     fleet.until_queued(1).await?;
 
-    fleet.redis.restart();
+    fleet.servers.redis.restart();
     let _newcomer = fleet.host().await?;
-    fleet.until_blocked(2).await?;
+    fleet.servers.until_blocked(2).await?;
     assert_eq!(fleet.runs().await?, 3);
     fleet.resume(3).await?;
     assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
@@ -125,20 +129,20 @@ async fn second_holder_waits_at_the_fence(mut fleet: Fleet) -> Result<()> {
     Ok(())
 }
 
-async fn job_of_a_dead_host_runs_again(fleet: Fleet, die: fn(&Network)) -> Result<()> {
+async fn job_of_a_dead_host_runs_again(mut fleet: Fleet, die: fn(&Network)) -> Result<()> {
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
-    let mut network = Network::default();
-    let redis_url = network.route(&fleet.redis.url()) + "?lease=5s";
-    let crashed = Host::start(&redis_url, &network.route(&fleet.database_url)).await?;
-    fleet.until_blocked(1).await?;
+    let redis_url = fleet.servers.routed_redis_url() + "?lease=5s";
+    let crashed = Host::start(&redis_url, &fleet.servers.routed_database_url()).await?;
+    fleet.servers.until_blocked(1).await?;
     let _survivor = fleet.host().await?;
     fleet.until_queued(1).await?;
 
-    die(&network);
+    die(&fleet.servers.network);
     crashed.process.abort();
     fleet.resume(3).await?;
-    let row_is_free = fleet.database.batch_execute("SELECT FROM job WHERE id = 3 FOR UPDATE");
+    let row_is_free =
+        fleet.servers.database.batch_execute("SELECT FROM job WHERE id = 3 FOR UPDATE");
     with_timeout_after("its transaction to end", WRITE_LIMIT, row_is_free).await?;
     assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
     assert_eq!(fleet.runs().await?, 11);
@@ -148,9 +152,9 @@ async fn job_of_a_dead_host_runs_again(fleet: Fleet, die: fn(&Network)) -> Resul
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn failed_job_runs_again_before_later_ones() -> Result<()> {
-    let fleet = Fleet::start().await?;
+    let fleet = Fleet::start(Servers::start().await?).await?;
     let reject_third_run = "ALTER TABLE deployed ADD CHECK (run <> 3)";
-    fleet.database.batch_execute(reject_third_run).await?;
+    fleet.servers.database.batch_execute(reject_third_run).await?;
     fleet.submit(1..=10).await?;
     let _hosts = [fleet.host().await?, fleet.host().await?];
     assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
@@ -161,19 +165,19 @@ async fn failed_job_runs_again_before_later_ones() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn delete_cancels_a_queued_job_but_not_a_running_one() -> Result<()> {
-    let fleet = Fleet::start().await?;
+    let fleet = Fleet::start(Servers::start().await?).await?;
     fleet.pause(1).await?;
     fleet.submit(1..=3).await?;
     let _host = fleet.host().await?;
-    fleet.until_blocked(1).await?;
+    fleet.servers.until_blocked(1).await?;
 
-    let operator = connect(&fleet.database_url).await?;
+    let operator = connect(&fleet.servers.database_url).await?;
     let cancel = async |version: &str| {
         anyhow::Ok(operator.execute("DELETE FROM job WHERE version = $1", &[&version]).await?)
     };
     assert_eq!(cancel("2").await?, 1);
     let finish = async {
-        fleet.until_blocked(2).await?;
+        fleet.servers.until_blocked(2).await?;
         fleet.resume(1).await
     };
     assert_eq!(tokio::try_join!(cancel("1"), finish)?, (0, ()));

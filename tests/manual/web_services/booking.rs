@@ -49,10 +49,10 @@ async fn fence_stops_the_second_holder_after_a_restart_of_redis(handlers: Handle
         deployment.host(handlers).await?,
     );
     let mut request = deployment.start_booking(&first, 1).await?;
-    deployment.redis.restart();
+    deployment.servers.redis.restart();
 
     let overlap = async {
-        deployment.until_blocked(2).await?;
+        deployment.servers.until_blocked(2).await?;
         deployment.resume_commits().await
     };
     let (refusal, ()) = tokio::try_join!(answer(second.port, 2), overlap)?;
@@ -87,7 +87,7 @@ async fn stopping_waits_for_a_write_whose_caller_has_hung_up(handlers: Handlers)
 async fn fence_rejects_an_earlier_holder() -> Result<()> {
     let mut deployment = Deployment::start().await?;
     for (token, is_accepted) in [(2, true), (2, true), (1, false), (3, true)] {
-        let transaction = deployment.database.transaction().await?;
+        let transaction = deployment.servers.database.transaction().await?;
         assert_eq!(
             fence(&transaction, "seat:7", token).await.is_ok(),
             is_accepted

@@ -113,7 +113,7 @@ async fn assert_books_once(deployment: &Deployment) -> Result<()> {
 async fn assert_books_twice(deployment: &Deployment) -> Result<()> {
     let second = App::new(deployment).await?.serve_as_taught().await?;
     let _request = send(second.port, 2).await?;
-    deployment.until_blocked(2).await?;
+    deployment.servers.until_blocked(2).await?;
     deployment.resume_commits().await?;
     let has_both = async || Ok(deployment.customers().await?.len() == 2);
     until("both bookings", has_both).await

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use support::database::{connect, create_tables, until_blocked};
-use support::server::Server;
-use support::service::Service;
+use support::database::{Servers, create_tables};
 use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -37,9 +35,7 @@ pub enum Handlers {
 pub type Stop = BoxFuture<'static, ()>;
 
 pub struct Deployment {
-    pub redis: Server,
-    pub postgres: Service,
-    pub database: tokio_postgres::Client,
+    pub servers: Servers,
 }
 
 /// One process of the service.
@@ -92,15 +88,10 @@ pub(super) fn routes(seats: Seats) -> Router {
 
 impl Deployment {
     pub async fn start() -> Result<Self> {
-        let (redis, postgres) = (Server::start(), Service::postgres());
-        let database = connect(&postgres.url()).await?;
-        create_tables(&database, &["writing.md", "web-services.md"]).await?;
-        database.batch_execute(PAUSE_COMMITS).await?;
-        Ok(Self {
-            redis,
-            postgres,
-            database,
-        })
+        let servers = Servers::start().await?;
+        create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
+        servers.database.batch_execute(PAUSE_COMMITS).await?;
+        Ok(Self { servers })
     }
 
     pub async fn host(&self, handlers: Handlers) -> Result<Host> {
@@ -108,15 +99,11 @@ impl Deployment {
     }
 
     pub fn redis_url(&self) -> String {
-        format!("{}?unavailable_after=60s", self.redis.url())
+        format!("{}?unavailable_after=60s", self.servers.redis.url())
     }
 
     pub fn pool(&self) -> Result<Pool> {
-        Pool::new(&self.postgres.url())
-    }
-
-    pub async fn until_blocked(&self, transactions: usize) -> Result<()> {
-        until_blocked(&self.database, transactions).await
+        Pool::new(&self.servers.database_url)
     }
 
     /// Returns the connection of a request whose `COMMIT` has begun.
@@ -124,18 +111,18 @@ impl Deployment {
         loop {
             let mut request = send(host.port, customer).await?;
             tokio::select! {
-                blocked = self.until_blocked(1) => return blocked.map(|()| request),
+                blocked = self.servers.until_blocked(1) => return blocked.map(|()| request),
                 status = status(&mut request) => assert_eq!(status?, 503), // still connecting
             }
         }
     }
 
     pub async fn resume_commits(&self) -> Result<()> {
-        Ok(self.database.batch_execute("SELECT pg_advisory_unlock(1)").await?)
+        Ok(self.servers.database.batch_execute("SELECT pg_advisory_unlock(1)").await?)
     }
 
     pub async fn customers(&self) -> Result<Vec<i64>> {
-        let rows = self.database.query("SELECT customer FROM booking", &[]).await?;
+        let rows = self.servers.database.query("SELECT customer FROM booking", &[]).await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 }

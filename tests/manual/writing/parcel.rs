@@ -50,8 +50,11 @@ pub struct Parcel {
 
 impl Parcel {
     pub async fn create(postgres: &Service) -> Result<Self> {
-        let (id, url) = (fastrand::i64(0..), create_database(postgres).await?);
-        let database = connect(&url).await?;
+        Self::create_in(create_database(postgres).await?).await
+    }
+
+    pub async fn create_in(url: String) -> Result<Self> {
+        let (id, database) = (fastrand::i64(0..), connect(&url).await?);
         create_tables(&database, &["writing.md"]).await?;
         let table = format!("CREATE TABLE parcel AS SELECT {id}::bigint AS id, false AS shipped");
         database.batch_execute(&table).await?;

@@ -1,10 +1,11 @@
 //! The guide's table of failures, with its write on Redis and PostgreSQL.
 
+use std::sync::Arc;
+
 use lockwright::LockError;
-use support::database::{until, until_blocked};
+use support::database::{Servers, until, until_blocked};
 use support::failover::{Failover, Route};
 use support::failures::{Failure, Network, run_each};
-use support::server::Server;
 use support::service::Service;
 use support::time::{with_timeout, with_timeout_after};
 use tokio::sync::oneshot;
@@ -30,7 +31,7 @@ const SHORT_LEASE: Duration = Duration::from_secs(6);
 #[test]
 #[ignore = "needs Redis and PostgreSQL"]
 fn parcel_is_shipped_after_every_failure() {
-    let postgres = Service::postgres();
+    let postgres = Arc::new(Service::postgres());
     run_each(&Failure::ALL, async |failure| {
         let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
         let lease = if host_dies { SHORT_LEASE } else { LONG_LEASE };
@@ -60,7 +61,7 @@ fn parcel_is_shipped_after_every_failure() {
 
         // The first host works again with the same pool, and a repeated write is harmless.
         let calls = case.parcel.courier_calls();
-        case.network.heal();
+        case.servers.network.heal();
         until("the first host to write", async || {
             Ok(case.ship().await.is_ok())
         })
@@ -74,11 +75,11 @@ fn parcel_is_shipped_after_every_failure() {
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn outage_fails_a_new_write_and_delays_the_result_of_a_running_one() -> Result<()> {
-    let postgres = Service::postgres();
+    let postgres = Arc::new(Service::postgres());
     let mut case = Case::start(&postgres, LONG_LEASE).await?;
     let next = Parcel::create(&postgres).await?;
     let Shipping { caller, reply } = case.start_shipping().await;
-    case.redis.kill();
+    case.servers.redis.kill();
     drop(reply);
     until("the commit", async || case.parcel.is_shipped().await).await?;
 
@@ -87,7 +88,7 @@ async fn outage_fails_a_new_write_and_delays_the_result_of_a_running_one() -> Re
     assert!(matches!(error.downcast()?, LockError::Unavailable(_)));
     assert_eq!(next.courier_calls(), 0);
     assert!(!caller.is_finished());
-    case.redis.restart();
+    case.servers.redis.restart();
     assert_interrupted(with_timeout("the running write", caller).await?)
 }
 
@@ -133,27 +134,24 @@ fn assert_interrupted(result: Result<()>) -> Result<()> {
     Ok(())
 }
 
-/// The host that fails has `network`, `client` and `pool`.
+/// The host that fails has `client` and `pool`.
 struct Case {
-    redis: Server,
     parcel: Parcel,
-    network: Network,
     client: Client,
     pool: Pool,
     other: Client,
+    servers: Servers,
 }
 
 impl Case {
-    async fn start(postgres: &Service, lease: Duration) -> Result<Self> {
-        let (redis, parcel) = (Server::start(), Parcel::create(postgres).await?);
-        let mut network = Network::default();
+    async fn start(postgres: &Arc<Service>, lease: Duration) -> Result<Self> {
+        let mut servers = Servers::start_on(postgres).await?;
         Ok(Self {
-            client: Client::connect(network.route(&redis.url())).lease(lease).await?,
-            pool: Pool::new(&network.route(&parcel.url))?,
-            other: Client::connect(redis.url()).await?,
-            redis,
-            parcel,
-            network,
+            parcel: Parcel::create_in(servers.database_url.clone()).await?,
+            client: Client::connect(servers.routed_redis_url()).lease(lease).await?,
+            pool: Pool::new(&servers.routed_database_url())?,
+            other: Client::connect(servers.redis.url()).await?,
+            servers,
         })
     }
 
@@ -207,7 +205,7 @@ impl Case {
     async fn host_dies(&self, cut_off: fn(&Network)) -> Result<()> {
         let before_grant = Instant::now();
         let Shipping { caller, reply } = self.start_shipping().await;
-        cut_off(&self.network);
+        cut_off(&self.servers.network);
         drop(reply);
         let lock = self.other.lock(self.parcel.lock_name());
         let guard = with_timeout_after("the expiry", SHORT_LEASE, lock.lock()).await?;
@@ -227,8 +225,8 @@ impl Case {
 
     async fn redis_restarts(&mut self) -> Result<()> {
         let Shipping { caller, reply } = self.start_shipping().await;
-        self.redis.restart();
-        self.other = Client::connect(self.redis.url()).await?; // has no backoff to wait for
+        self.servers.redis.restart();
+        self.other = Client::connect(self.servers.redis.url()).await?; // has no backoff to wait for
         overlap_at_the_fence(&self.parcel, &self.other, reply).await?;
         assert_interrupted(with_timeout("the first write", caller).await?)
     }
