@@ -8,10 +8,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use lockwright::{Cache, Client, TupleKey};
+use support::server::Server;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
-
-use self::server::Server;
 
 const CYCLES: usize = 5120;
 

@@ -14,9 +14,8 @@ use std::{process, thread};
 use fork::Fork;
 use lockwright::{Client, LockError, block_on};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use support::server::Server;
 use tokio::runtime::Runtime;
-
-use self::server::Server;
 
 /// Longer than [`CHILD_TIMEOUT`], so that an expiry cannot pass for a release.
 const LEASE: Duration = Duration::from_secs(10 * 60);

@@ -11,8 +11,6 @@ use crate::protocol::Operation::{
     Renew, Resize, Transfer, TryAcquire,
 };
 use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request};
-#[cfg(feature = "network")]
-use crate::support;
 use crate::url::Url;
 
 const CLIENTS: [&str; 2] = ["a-000000000000000a", "b-000000000000000b"];

@@ -21,11 +21,11 @@ impl SecureRandom for Recording {
 /// One test, because a process can install its default provider only once.
 #[test]
 fn works_with_and_without_a_default_provider() {
-    let (authority, port) = (tls::CertificateAuthority::new(), server::free_port());
+    let (authority, port) = (support::tls::CertificateAuthority::new(), server::free_port());
     let arguments = tls::server_arguments(&authority, port, "server");
     let mut arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     arguments.extend(["--tls-auth-clients", "no"]);
-    let _server = server::Server::start_with(&arguments);
+    let _server = support::server::Server::start_with(&arguments);
     let ca = authority.path("ca.pem");
     let url = format!("rediss://localhost:{port}?ca={}", ca.display());
     let use_a_lock = || {

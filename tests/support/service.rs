@@ -31,7 +31,7 @@ pub struct Service {
 pub struct StaticService {
     pub service: Service,
     /// Kills the server and deletes its directory when its input closes, which this process's exit does.
-    reaper: Child,
+    _reaper: Child,
 }
 
 struct Kind {
@@ -218,7 +218,7 @@ impl Service {
             .expect("sh must be installed");
         StaticService {
             service: self,
-            reaper,
+            _reaper: reaper,
         }
     }
 
