@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use lockwright::{Client, block_on};
 use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom, aws_lc_rs};
+use support::{server, tls};
 
 /// Shows whether a handshake has used the application's provider.
 #[derive(Debug)]
@@ -21,11 +22,11 @@ impl SecureRandom for Recording {
 /// One test, because a process can install its default provider only once.
 #[test]
 fn works_with_and_without_a_default_provider() {
-    let (authority, port) = (support::tls::CertificateAuthority::new(), server::free_port());
+    let (authority, port) = (tls::CertificateAuthority::new(), server::free_port());
     let arguments = tls::server_arguments(&authority, port, "server");
     let mut arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     arguments.extend(["--tls-auth-clients", "no"]);
-    let _server = support::server::Server::start_with(&arguments);
+    let _server = server::Server::start_with(&arguments);
     let ca = authority.path("ca.pem");
     let url = format!("rediss://localhost:{port}?ca={}", ca.display());
     let use_a_lock = || {
