@@ -1,4 +1,22 @@
 //! What happens to the fleet, and under which traffic.
+//!
+//! | Event | Cause |
+//! |---|---|
+//! | `steady` | None |
+//! | `hot-keys` | All lookups go to four keys, with one write per hundred |
+//! | `kills` | Three further processes cache every key and are killed, 10 s apart |
+//! | `reconnect` | The servers close every client's connection |
+//! | `stall` | The primaries are stopped for 5 s. On PostgreSQL, the table is locked |
+//! | `restart` | A single server restarts with its data |
+//! | `failover` | With Sentinel or Cluster, a primary is killed, and counts as down after 3 s |
+//! | `deploy` | All clients are replaced, four at a time. A new one fills its cache before the old one closes |
+//! | `clear` | Every row changes, and one client calls `clear_everywhere` |
+//! | `refill` | The same under 10,000 lookups a second with a timeout of 500 ms, and no writes |
+//! | `fill` | Every client caches every key again, in batches |
+//! | `wipe` | A single server restarts without its data |
+//!
+//! `hot-keys` shows the hit ratio of a fleet that has settled, whereas the other events start from filled
+//! caches. The lookups of `refill` are spread evenly over 20,000 of the fleet's entries.
 
 use std::str::FromStr;
 use std::time::Duration;

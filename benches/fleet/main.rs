@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The [`fleet`] runs on this process's runtime, under open-loop [`traffic`]. The main thread takes it
-//! through each [`event`], and may block while it does. `benches/README.md` explains the output.
+//! through each [`event`], and may block while it does. [`report`] explains the output, and
+//! `benches/README.md` has the method and the results.
 
 mod checker;
 mod deployment;

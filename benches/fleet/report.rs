@@ -1,4 +1,22 @@
 //! The result of an event, as a row of a Markdown table, and the verdict on it.
+//!
+//! | Column | Meaning |
+//! |---|---|
+//! | Latencies | From when a call was due, which adds up to a millisecond. Failed calls count too |
+//! | Hits | The share of successful lookups that ran no load |
+//! | Lost locks | Of those held throughout. A call that loses its lock is an error, `interrupted` |
+//! | Stale reads | Lookups that missed a write or a clear which had returned before they began |
+//! | Overlaps | Jobs and nested calls whose token was not the highest from start to end |
+//! | Cause | How long the cause lasted |
+//! | Recovery | From then until the last call that failed or took over a second |
+//! | Server CPU | Of all servers, over the whole event |
+//! | Client CPU | Of all clients, in the same time |
+//!
+//! After `refill`, the recovery also lasts until 90% of lookups hit. An event ends 3 s after the recovery,
+//! or once the servers have worked off their backlog.
+//!
+//! If the two CPU times add up to all cores, the row measures the machine. If the clients' shared runtime
+//! falls seconds behind, as with `--clients 500 --surge 20000` on two cores, they lose locks.
 
 use std::fmt;
 use std::time::Duration;
