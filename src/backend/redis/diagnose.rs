@@ -1,10 +1,45 @@
-//! Tells `lockwright doctor` which row of the manual's partition table applies to a deployment.
+//! The checks that `lockwright doctor` runs on a Redis deployment.
+//!
+//! They tell what a partition can do, whether a client can see which writes a failover has lost, and
+//! whether the ACL lets a fair waiter return to its position. The Sentinels and the Redisson format
+//! have their checks in their own modules.
 
-use super::config::ServerConfig;
-use crate::protocol::{Check, ServerInfo};
+use super::config::{Discovery, ServerConfig};
+use super::keys::Keys;
+use super::lineage::{INFO_REPLICATION, Replication};
+use super::router::Router;
+use super::sentinel;
+use crate::backend::redisson;
+use crate::protocol::{BackendError, Cause, Check, ServerInfo};
+use crate::runtime::join_all;
 use crate::url::Topology;
 
-/// The rows, from the safest to the least safe.
+#[allow(dead_code, reason = "used only by the CLI")]
+pub async fn run(router: &Router, keys: &Keys, config: &ServerConfig) -> Vec<Check> {
+    let redisson_locks = redisson::check_for_locks(router, keys.namespace()).await;
+    let partitions = check_partitions(config, &router.server_info().await);
+    let sentinels = sentinel::diagnose(&config.discovery).await;
+    let rejoin = check_rejoin(router, keys).await;
+    let offsets = check_offsets(router, &config.discovery).await;
+    partitions
+        .into_iter()
+        .chain(offsets)
+        .chain(sentinels)
+        .chain(rejoin)
+        .chain([redisson_locks])
+        .collect()
+}
+
+/// Reports the least safe [`Row`] of any primary. Returns `None` if none has replied.
+fn check_partitions(config: &ServerConfig, primaries: &[ServerInfo]) -> Option<Check> {
+    let reports = primaries.iter().filter_map(|primary| primary.report.as_ref().ok());
+    reports
+        .filter_map(|info| Row::of(info, config.replicas, config.discovery.topology()))
+        .max()
+        .map(Row::check)
+}
+
+/// The rows of the manual's partition table, from the safest to the least safe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Row {
     NoReplicas,
@@ -67,13 +102,54 @@ impl Row {
     }
 }
 
-/// Reports the least safe row of any primary. Returns `None` if none has replied.
-pub fn check(config: &ServerConfig, primaries: &[ServerInfo]) -> Option<Check> {
-    let reports = primaries.iter().filter_map(|primary| primary.report.as_ref().ok());
-    reports
-        .filter_map(|info| Row::of(info, config.replicas, config.discovery.topology()))
-        .max()
-        .map(Row::check)
+/// Checks whether the servers let a client tell which writes a failover has lost. Returns `None` if
+/// no primary has replied.
+async fn check_offsets(router: &Router, discovery: &Discovery) -> Option<Check> {
+    let nodes = router.nodes();
+    let replies = join_all(nodes.iter().map(|node| node.send(INFO_REPLICATION))).await;
+    let replies = Vec::from_iter(replies.into_iter().filter_map(|reply| match reply {
+        Ok(info) => Some(Replication::parse(&info.concat())),
+        Err(BackendError::Permanent(_)) => Some(Replication::Hidden),
+        Err(BackendError::Transient(_)) => None,
+    }));
+    if replies.contains(&Replication::Hidden) {
+        let effect = match discovery {
+            Discovery::Direct => "can leave cached values stale until their next write or max_age",
+            _ => "makes each writer repeat all its invalidations, which slows caches down",
+        };
+        return Some(Check::Warning(format!(
+            "replication offsets: hidden, so a failover {effect} (allow INFO replication if you \
+             can, and give each cache a max_age)"
+        )));
+    }
+    let verdict = if replies.iter().any(|it| matches!(it, Replication::Primary(_))) {
+        "visible, so a cache's writers can tell what a failover has lost"
+    } else {
+        "none, because the server reports no replica; if it hides one, give each cache a max_age"
+    };
+    (!replies.is_empty()).then(|| Check::Passed(format!("replication offsets: {verdict}")))
+}
+
+/// Returns a warning if the server refuses `LINSERT`. The script tolerates that, but cannot return a
+/// fair waiter to its position then.
+async fn check_rejoin(router: &Router, keys: &Keys) -> Option<Check> {
+    // An ACL that lists lock names has to admit this one for the other checks too.
+    let queue = keys.queue("lockwright-doctor");
+    // No queue has an empty entry, so this changes nothing.
+    let insert = router.read(&queue, &["LINSERT", &queue, "BEFORE", "", ""]).await;
+    // If this fails too, the ACL denies the key rather than the command.
+    let read = router.read(&queue, &["LINDEX", &queue, "0"]).await;
+    (insert.is_err_and(is_denial) && !read.is_err_and(is_denial)).then(|| {
+        Check::Warning(
+            "fair queues: this user may not run LINSERT, so a fair waiter can lose its position in \
+             an outage (add the ACL rule +linsert)"
+                .to_owned(),
+        )
+    })
+}
+
+fn is_denial(error: BackendError) -> bool {
+    matches!(error.cause(), Cause::Denied | Cause::UnknownCommand)
 }
 
 #[cfg(test)]

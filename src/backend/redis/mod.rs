@@ -4,25 +4,22 @@
 //! on the waiting client's channel. Commands and messages share one RESP3 connection per server.
 //! A command is sent when its future is first polled, and is never resent: the engine retries.
 //!
-//! Start with [`RedisBackend`]. Each module imports only from the rows below it:
+//! Start with [`RedisBackend`]. A request passes through `batch`, `router`, `connection` and `driver`,
+//! and a message returns through `inbox`.
 //!
 //! | Modules | Job |
 //! |---|---|
 //! | `batch` | Combines concurrent lock requests into one script call |
-//! | `inspect`, `ping` | List locks; check connectivity |
-//! | `exposure`, `offset_access`, `rejoin_access` | Tell `doctor` what a partition can do, whether offsets are hidden, and whether the ACL lacks `LINSERT` |
-//! | `inbox` | Turns messages into protocol events |
-//! | `contended` | Chooses the locks whose messages stay within their shard |
-//! | `receipts` | Whether the ACL admits receipts, and their removal |
-//! | `router`, `cluster`, `sharded` | Choose the server for a key; subscribe to shard channels |
-//! | `connection` | Reconnects, and checks the server's health |
-//! | `handshake`, `sentinel`, `reauthenticate` | Validate a server; find the primary; refresh credentials |
-//! | `cluster_state` | Asks a cluster node whether it is down |
-//! | `raw_connection` | One socket's timeouts and replication waits |
+//! | `router` | Chooses the server for a key |
+//! | `connection` | Validates a server, checks its health, and reconnects |
 //! | `driver` | Adapts the `redis` or `fred` crate |
-//! | `endpoint` | The resolved address of one connection |
-//! | `config`, `exit` | URLs, and the settings for releases after the runtime has shut down. They import each other |
+//! | `inbox` | Turns messages into protocol events |
+//! | `cluster` | The slot map, and subscriptions to shard channels |
+//! | `sentinel` | Finds the primary |
 //! | `polling` | The mode for servers that shard pub/sub |
+//! | `receipts` | Whether the ACL admits receipts, and their removal |
+//! | `inspect`, `diagnose` | List locks; run the checks of `lockwright doctor` |
+//! | `config`, `exit` | URLs, and the settings for releases after the runtime has shut down |
 //! | `error`, `keys`, `scripts` | Error classes, key names, Lua sources |
 //! | `lineage` | Notices a failover, and tells which writes it may have lost |
 //! | `capabilities` | What each setup supports |
@@ -32,33 +29,23 @@
 mod advice;
 mod batch;
 mod capabilities;
-mod cluster;
-mod cluster_state;
+pub mod cluster;
 pub mod config;
 pub mod connection;
-mod contended;
+mod diagnose;
 mod driver;
-mod endpoint;
 pub mod error;
 mod exit;
-mod exposure;
-mod handshake;
 mod inbox;
 mod inspect;
 pub mod keys;
 mod lineage;
 mod lock_script;
-mod offset_access;
-pub mod ping;
 mod polling;
-mod raw_connection;
-mod reauthenticate;
 mod receipts;
-mod rejoin_access;
 pub mod router;
 pub mod scripts;
 pub mod sentinel;
-pub mod sharded;
 #[cfg(test)]
 mod tests;
 mod token_scale;
@@ -75,9 +62,9 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use self::batch::{Batcher, Executor, LockCommand, OperationNames};
 use self::capabilities::{Deployment, Setup, Wakeups};
+use self::cluster::contended::Subscriber;
 use self::config::{Discovery, ServerConfig};
 use self::connection::Listener;
-use self::contended::Subscriber;
 use self::inbox::Inbox;
 use self::keys::Keys;
 use self::polling::Polling;
@@ -90,8 +77,8 @@ use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::signal::is_probe_lock;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Check, Closer, FencedWrite, LockInfo,
-    Operation, PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
+    Backend, BackendError, BackendHandle, Capabilities, Closer, FencedWrite, LockInfo, Operation,
+    PendingReply, Reply, Request, Result, Selection, ServerInfo, codec,
 };
 use crate::runtime;
 use crate::runtime::join_all;
@@ -227,22 +214,6 @@ impl RedisBackend {
         self.eval(call).await
     }
 
-    #[allow(dead_code, reason = "used only by the CLI")]
-    async fn run_checks(&self) -> Vec<Check> {
-        let check = super::redisson::check_for_locks(&self.router, self.keys.namespace()).await;
-        let exposure = exposure::check(&self.config, &self.router.server_info().await);
-        let sentinels = sentinel::diagnose(&self.config.discovery).await;
-        let rejoin = rejoin_access::check(&self.router, &self.keys).await;
-        let offsets = offset_access::check(&self.router, &self.config.discovery).await;
-        exposure
-            .into_iter()
-            .chain(offsets)
-            .chain(sentinels)
-            .chain(rejoin)
-            .chain([check])
-            .collect()
-    }
-
     async fn list(&self, selection: Selection) -> Result<Vec<LockInfo>> {
         self.closer.signal().ensure_open()?;
         self.batcher.flush().await?;
@@ -290,10 +261,10 @@ impl Backend for RedisBackend {
     }
 
     async fn ping(&self, client_id: &str) -> Result<()> {
-        let name = ping::reachable_name(&self.router, |name| self.keys.lock(name), client_id);
+        let name = router::reachable_name(&self.router, |name| self.keys.lock(name), client_id);
         let request = Request::for_ticket(&name, &format!("{client_id}:0"));
         let revoke = self.call(Operation::Revoke, &request);
-        let detect = ping::detect_polling(&self.router, &self.keys, &name, &self.polling);
+        let detect = polling::detect(&self.router, &self.keys, &name, &self.polling);
         let (revoked, detected) = tokio::join!(biased; revoke, detect);
         revoked.and(detected)
     }
@@ -412,8 +383,8 @@ impl Backend for RedisBackend {
 
     // The vtable would otherwise link these checks into every application.
     #[cfg(feature = "cli")]
-    async fn diagnose(&self) -> Result<Vec<Check>> {
-        Ok(self.run_checks().await)
+    async fn diagnose(&self) -> Result<Vec<crate::protocol::Check>> {
+        Ok(diagnose::run(&self.router, &self.keys, &self.config).await)
     }
 
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {

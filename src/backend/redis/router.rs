@@ -14,6 +14,9 @@ use super::scripts::{Script, ScriptCall};
 use crate::protocol::{BackendError, Result, ServerInfo, Strings};
 use crate::runtime::join_all;
 
+/// Enough to find a connected shard while most of a cluster is down.
+const MAX_CANDIDATES: usize = 64;
+
 pub enum Router {
     /// A standalone server, or the current primary of a Sentinel group.
     Single(Arc<Connection>),
@@ -140,4 +143,14 @@ impl Router {
     pub async fn server_info(&self) -> Vec<ServerInfo> {
         join_all(self.nodes().iter().map(|node| node.server_info())).await
     }
+}
+
+/// Returns an unused lock name, on a connected server if possible. It is random, so that a retry
+/// avoids a slot that is migrating or unassigned.
+pub fn reachable_name(router: &Router, key_of: impl Fn(&str) -> String, client_id: &str) -> String {
+    let random_name = || format!("{client_id}-{:08x}", fastrand::u32(..));
+    std::iter::repeat_with(random_name)
+        .take(MAX_CANDIDATES)
+        .find(|name| router.is_connected_else_refresh(&key_of(name)))
+        .unwrap_or_else(random_name)
 }

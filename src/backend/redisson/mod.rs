@@ -28,13 +28,12 @@ use self::keys::{CLIENT_CHANNEL_PREFIX, Keys, WaiterChannels, absent_key, fits_o
 use self::subscriptions::Subscriptions;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
+use super::redis::cluster::sharded;
 use super::redis::config::ServerConfig;
 use super::redis::connection::{ConnectionEvent, Listener};
 use super::redis::error::explain_foreign_data;
-use super::redis::ping::reachable_name;
-use super::redis::router::Router;
+use super::redis::router::{Router, reachable_name};
 use super::redis::scripts::{self, Route, ScriptCall};
-use super::redis::sharded;
 use crate::error::ConnectError;
 use crate::protocol::{
     Backend, BackendError, BackendHandle, Capabilities, Cause, Closer, Event, Feature, Kind,

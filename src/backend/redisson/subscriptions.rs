@@ -11,9 +11,9 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::keys::WaiterChannels;
+use crate::backend::redis::cluster::sharded::{self, Confirmation};
 use crate::backend::redis::connection::Connection;
 use crate::backend::redis::keys::hash_slot;
-use crate::backend::redis::sharded::{self, Confirmation};
 use crate::protocol::{Event, Request};
 use crate::runtime;
 use crate::sync::MutexExt;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connection::Connection;
+use crate::backend::redis::connection::Connection;
 use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime;
 use crate::runtime::try_join_all;

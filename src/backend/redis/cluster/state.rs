@@ -3,8 +3,8 @@
 //! The documented ACL does not allow `CLUSTER INFO`, and fred closes its connection at any
 //! `CLUSTERDOWN` reply. A script that declares no key still runs, and can catch the refusal.
 
-use super::raw_connection::RawConnection;
-use super::scripts;
+use crate::backend::redis::connection::raw::RawConnection;
+use crate::backend::redis::scripts;
 use crate::protocol::Result;
 
 const READ_KEY: &str = "local reply = redis.pcall('EXISTS', ARGV[1]) \

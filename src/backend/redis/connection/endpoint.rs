@@ -3,8 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use super::config::ServerConfig;
 use crate::backend::net::AddressRotation;
+use crate::backend::redis::config::ServerConfig;
 use crate::url::Address;
 
 pub type Endpoint = Address<TcpEndpoint>;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 
-use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
-use super::driver::Subscription;
-use super::error::{UNSUPPORTED_VERSION, is_closed_connection};
-use super::lineage::{INFO_REPLICATION, Replication};
-use super::raw_connection::RawConnection;
-use super::scripts::{self, Script};
+use super::raw::RawConnection;
+use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
+use crate::backend::redis::driver::Subscription;
+use crate::backend::redis::error::{UNSUPPORTED_VERSION, is_closed_connection};
+use crate::backend::redis::lineage::{INFO_REPLICATION, Replication};
+use crate::backend::redis::scripts::{self, Script};
 use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime::{join_all, try_join_all};
 
@@ -41,7 +41,7 @@ pub enum Loading {
     IfMissing,
     /// All of them. A flush during a handshake, or a proxy, can leave the marker without them.
     Always,
-    /// None, and nothing is checked either. For the [`exit`](super::exit).
+    /// None, and nothing is checked either. For the [`exit`](crate::backend::redis::exit).
     Trusted,
 }
 

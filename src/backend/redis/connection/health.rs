@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::Instant;
 
+use super::handshake::{self, HELLO};
 use super::{ConnectionEvent, Socket};
-use crate::backend::redis::handshake::{self, HELLO};
 use crate::backend::redis::lineage::{INFO_REPLICATION, Lineage, Replication};
 use crate::protocol::BackendError;
 use crate::sync::MutexExt;

@@ -1,8 +1,20 @@
 //! A connection that replaces its socket whenever the server disconnects, hangs or is demoted.
 //!
 //! A background [`Supervisor`] owns the socket and publishes it through a watch channel.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`supervisor`], [`health`] | Connect, check the server's health, and reconnect |
+//! | [`handshake`] | Checks that a server can store locks, and has the scripts |
+//! | [`reauthenticate`] | Replaces the credentials before they expire |
+//! | [`raw`] | One socket's timeouts and replication waits |
+//! | [`endpoint`] | The resolved address of one socket |
 
+pub mod endpoint;
+mod handshake;
 mod health;
+pub mod raw;
+mod reauthenticate;
 mod supervisor;
 
 use std::collections::BTreeSet;
@@ -17,12 +29,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use self::handshake::Loading;
+use self::raw::RawConnection;
 use self::supervisor::Supervisor;
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Message;
-use super::handshake::Loading;
 use super::lineage::Lineage;
-use super::raw_connection::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
 use crate::protocol::{

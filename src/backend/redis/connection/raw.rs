@@ -11,13 +11,15 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::config::{CONNECT_TIMEOUT, ServerConfig};
-use super::driver::{Driver, Subscription};
 use super::endpoint::Endpoint;
-use super::error::{CLUSTER_DOWN, UNSUPPORTED_VERSION, classify, explain_refused_wait};
-use super::scripts;
 use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::credentials::{Credentials, PasswordSource};
+use crate::backend::redis::config::{CONNECT_TIMEOUT, ServerConfig};
+use crate::backend::redis::driver::{Driver, Subscription};
+use crate::backend::redis::error::{
+    CLUSTER_DOWN, UNSUPPORTED_VERSION, classify, explain_refused_wait,
+};
+use crate::backend::redis::scripts;
 use crate::protocol::{BackendError, Cause, Result, Strings};
 use crate::runtime::{self, send_now};
 use crate::sync::MutexExt;
@@ -265,7 +267,7 @@ async fn connect_driver(
     let connected = Driver::connect(config, credentials, endpoint, channels).await;
     #[cfg(feature = "any-tls")]
     if let (Err(error), Some(tls), Endpoint::Tcp(tcp)) = (&connected, &config.tls, endpoint)
-        && super::error::is_certificate_error(error)
+        && crate::backend::redis::error::is_certificate_error(error)
     {
         for tls in tls.fallbacks_for(&tcp.host) {
             let config = ServerConfig {
@@ -273,7 +275,7 @@ async fn connect_driver(
                 ..config.clone()
             };
             match Box::pin(Driver::connect(&config, credentials, endpoint, channels)).await {
-                Err(error) if super::error::is_certificate_error(&error) => {}
+                Err(error) if crate::backend::redis::error::is_certificate_error(&error) => {}
                 outcome => return outcome,
             }
         }

@@ -34,7 +34,7 @@ use super::relay::Relay;
 use crate::backend::credentials::Credentials;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
-use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
+use crate::backend::redis::connection::endpoint::{Endpoint, TcpEndpoint};
 use crate::protocol::Strings;
 use crate::runtime::{self, Stall};
 

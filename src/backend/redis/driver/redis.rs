@@ -21,7 +21,7 @@ use crate::backend::credentials::Credentials;
 use crate::backend::net::connect_unix;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
-use crate::backend::redis::endpoint::{Endpoint, TcpEndpoint};
+use crate::backend::redis::connection::endpoint::{Endpoint, TcpEndpoint};
 use crate::protocol::Strings;
 use crate::runtime;
 
