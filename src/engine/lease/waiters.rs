@@ -22,12 +22,12 @@ const OUTAGE_STALE_AFTER: Duration = Duration::from_secs(3);
 pub struct Waiters {
     queued: AtomicUsize,
     /// Those of the last interval. No sender is known to precede another, so there is usually one.
-    rechecks: Mutex<Vec<Recheck>>,
+    rechecks: Mutex<Vec<SentRecheck>>,
     last_poll: Mutex<Option<Box<IdlePoll>>>,
     outage: Mutex<Option<Box<Outage>>>,
 }
 
-struct Recheck {
+struct SentRecheck {
     sender: Arrival,
     sent_at: Instant,
 }
@@ -48,14 +48,14 @@ struct Outage {
 }
 
 /// Counts a task as queued in the backend, and its name as awaited.
-pub struct Queued<'a> {
+pub struct WaiterGuard<'a> {
     waiters: &'a Waiters,
     awaited_names: &'a Gauge,
     /// How many of the client's tasks were queued for the lock before this one.
-    pub rank: usize,
+    pub position: usize,
 }
 
-impl Drop for Queued<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         if self.waiters.queued.fetch_sub(1, AcqRel) == 1 {
             self.awaited_names.decrement();
@@ -64,15 +64,15 @@ impl Drop for Queued<'_> {
 }
 
 impl Waiters {
-    pub fn count_queued<'a>(&'a self, awaited_names: &'a Gauge) -> Queued<'a> {
-        let rank = self.queued.fetch_add(1, AcqRel);
-        if rank == 0 {
+    pub fn count_queued<'a>(&'a self, awaited_names: &'a Gauge) -> WaiterGuard<'a> {
+        let position = self.queued.fetch_add(1, AcqRel);
+        if position == 0 {
             awaited_names.increment();
         }
-        Queued {
+        WaiterGuard {
             waiters: self,
             awaited_names,
-            rank,
+            position,
         }
     }
 
@@ -92,7 +92,7 @@ impl Waiters {
             return Some(ahead.sent_at + interval - now);
         }
         rechecks.retain(|recheck| !arrival.precedes(&recheck.sender));
-        rechecks.push(Recheck {
+        rechecks.push(SentRecheck {
             sender: *arrival,
             sent_at: now,
         });
@@ -194,7 +194,7 @@ mod tests {
             let waiters = Waiters::default();
             let arrival = |sequence| Arrival::after_reply(None, sequence, Instant::now(), sequence);
             let (sender, follower) = (arrival(1), arrival(2));
-            waiters.rechecks.lock_unpoisoned().push(Recheck {
+            waiters.rechecks.lock_unpoisoned().push(SentRecheck {
                 sender,
                 sent_at: Instant::now() - RECHECK_INTERVAL + margin,
             });

@@ -106,7 +106,7 @@ pub struct Waiting {
 
 /// Changes whenever all waiters are woken.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct WakeCount(u32);
+pub struct WakeCount(pub u32);
 
 /// Counts what is in progress, to limit the rate of the requests that it causes.
 #[derive(Default)]

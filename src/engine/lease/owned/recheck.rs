@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::entry::{Pace, Place, Recheck};
+use super::entry::{QueuePosition, Recheck, RecheckTiming};
 use super::{OwnedTicket, Wait};
 use crate::engine::lease::arrival::Arrival;
 use crate::protocol::timing::MIN_LEASE_TO_RELAX;
@@ -22,9 +22,9 @@ impl OwnedTicket {
             && request.lease >= MIN_LEASE_TO_RELAX
             && outlasts_relaxed_recheck(deadline);
         self.ticket.announce_relaxed(is_relaxed);
-        let claims = self.entry.on_send();
-        let is_queued_owner = claims.is_queued && request.owner.is_some();
-        let may_rejoin = claims.may_rejoin;
+        let flags = self.entry.on_send();
+        let is_queued_owner = flags.is_queued && request.owner.is_some();
+        let may_rejoin = flags.may_rejoin;
         (is_relaxed || is_queued_owner || may_rejoin).then(|| {
             Box::new(Request {
                 is_relaxed,
@@ -66,8 +66,8 @@ impl OwnedTicket {
         self.aside = aside;
     }
 
-    fn pace(&self) -> Pace<'_> {
-        Pace {
+    fn timing(&self) -> RecheckTiming<'_> {
+        RecheckTiming {
             request: &self.ticket.request,
             is_relaxed: self.ticket.is_relaxed(),
             epoch: self.session.waiting.epoch,
@@ -77,7 +77,7 @@ impl OwnedTicket {
     /// Returns whether a queue position inherited from another task needs no request yet.
     pub(super) fn can_resume_waiting(&self, deadline: Instant) -> bool {
         self.ticket.is_waiting()
-            && self.entry.fresh_until(&self.pace()).is_some_and(|end| Instant::now() < end)
+            && self.entry.fresh_until(&self.timing()).is_some_and(|end| Instant::now() < end)
             && self.rechecks_before(deadline)
     }
 
@@ -90,15 +90,15 @@ impl OwnedTicket {
     pub(super) async fn recheck_due(
         &self,
         wait: &Wait<'_>,
-        place: Place,
+        position: QueuePosition,
         arrival: Option<&Arrival>,
     ) {
         let lock = &*self.ticket.request.lock;
         let plan = self.entry.plan(
             Instant::now(),
-            &self.pace(),
+            &self.timing(),
             &self.session.capabilities(),
-            place,
+            position,
         );
         match plan {
             Recheck::Poll { at } => {
@@ -115,7 +115,7 @@ impl OwnedTicket {
                     tracing::trace!(lock, "a relaxed recheck is due");
                 }
                 if let Some(until) = backoff_until {
-                    self.back_off(wait, place.position, until).await;
+                    self.back_off(wait, position.overall, until).await;
                 }
                 // Only a ticket's own request reveals its position.
                 if let Some(arrival) = arrival.filter(|_| wait.on_queued.is_none()) {
@@ -130,7 +130,7 @@ impl OwnedTicket {
         let (waiters, outage_limit) = (wait.waiters, self.session.config.unavailable_after);
         // When the oldest waiter fails, the others must not take its place one at a time.
         while waiters.ensure_outage_within(wait.started, outage_limit).is_ok()
-            && let Some(delay) = waiters.recheck_delay(arrival, self.pace().interval())
+            && let Some(delay) = waiters.recheck_delay(arrival, self.timing().interval())
         {
             sleep(delay).await;
         }

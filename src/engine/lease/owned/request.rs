@@ -6,7 +6,7 @@ use tokio::runtime::{self, Handle};
 use tokio::time::Instant;
 
 use super::OwnedTicket;
-use super::entry::{Queued, WakeOthers};
+use super::entry::{QueuedReply, WakeOthers};
 use crate::error::LockError;
 use crate::protocol::{Operation, PendingReply, Reply, Result, TicketId};
 
@@ -103,11 +103,11 @@ impl OwnedTicket {
         match reply {
             Ok(Reply::Granted(grant)) => self.ticket.on_granted(grant, sent_at),
             Ok(Reply::Queued { .. }) if self.is_restorable() => {
-                self.on_queued(Queued::Restorable, sent_at)
+                self.on_queued(QueuedReply::Restorable, sent_at)
             }
-            Ok(Reply::Queued { .. }) => self.on_queued(Queued::Plain, sent_at),
+            Ok(Reply::Queued { .. }) => self.on_queued(QueuedReply::Plain, sent_at),
             Ok(Reply::Rejoined { position }) => {
-                self.on_queued(Queued::Restored, sent_at);
+                self.on_queued(QueuedReply::Restored, sent_at);
                 // The lock may have been handed to it, and that message can be late or lost.
                 if position == 0 {
                     self.ticket.on_recheck();
@@ -124,7 +124,7 @@ impl OwnedTicket {
             && self.session.capabilities().restores_positions
     }
 
-    fn on_queued(&mut self, reply: Queued, sent_at: Instant) {
+    fn on_queued(&mut self, reply: QueuedReply, sent_at: Instant) {
         let waiting = &self.session.waiting;
         if let Some(WakeOthers) = self.entry.on_queued(Instant::now(), reply, waiting.wake_count())
         {

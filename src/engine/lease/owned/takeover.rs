@@ -33,7 +33,7 @@ pub(super) struct HolderWatch(Arc<Mutex<State>>);
 
 struct State {
     /// The last part of a lease. It spans two rechecks, and a healthy holder does not reach it.
-    final_stretch: Duration,
+    expiry_margin: Duration,
     next_listing: Instant,
     first_to_expire: Option<Lease>,
     /// The latest listing, which is cancelled when the wait ends.
@@ -45,8 +45,8 @@ struct Lease {
     /// The bounds on its end, unless it is renewed.
     earliest_end: Instant,
     latest_end: Instant,
-    /// Whether it has reached the final stretch without a renewal since the previous listing.
-    is_running_down: bool,
+    /// Whether it has reached the margin without a renewal since the previous listing.
+    is_expiring: bool,
 }
 
 impl OwnedTicket {
@@ -64,7 +64,7 @@ impl OwnedTicket {
         }
         let HolderWatch(state) = self.holder_watch.get_or_insert_with(|| {
             HolderWatch(Arc::new(Mutex::new(State {
-                final_stretch: (lease / 4).min(2 * RECHECK_INTERVAL),
+                expiry_margin: (lease / 4).min(2 * RECHECK_INTERVAL),
                 next_listing: now,
                 first_to_expire: None,
                 listing: None,
@@ -100,7 +100,7 @@ impl OwnedTicket {
     pub(super) fn report_takeover(&mut self) {
         if let Some(HolderWatch(state)) = self.holder_watch.take()
             && let Some(lease) = { state.lock_unpoisoned().first_to_expire.take() }
-            && lease.is_running_down
+            && lease.is_expiring
             && lease.earliest_end <= Instant::now()
         {
             let holder = TicketId::parse(&lease.ticket).client;
@@ -125,12 +125,12 @@ impl State {
             return;
         };
         let now = Instant::now();
-        let until_final_stretch = (lease.earliest_end - now).saturating_sub(self.final_stretch);
+        let until_expiry_margin = (lease.earliest_end - now).saturating_sub(self.expiry_margin);
         let was_not_renewed = self.first_to_expire.as_ref().is_some_and(|previous| {
             previous.ticket == lease.ticket && lease.earliest_end <= previous.latest_end
         });
-        lease.is_running_down = was_not_renewed && until_final_stretch.is_zero();
-        self.next_listing = self.next_listing.min(now + until_final_stretch);
+        lease.is_expiring = was_not_renewed && until_expiry_margin.is_zero();
+        self.next_listing = self.next_listing.min(now + until_expiry_margin);
         self.first_to_expire = Some(lease);
     }
 }
@@ -150,7 +150,7 @@ impl Lease {
             ticket: holder.ticket.clone(),
             earliest_end: sent_at + left.saturating_sub(Duration::from_millis(10)),
             latest_end: Instant::now() + left + precision,
-            is_running_down: false,
+            is_expiring: false,
         })
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::futures::Notified;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::OwnedTicket;
-use super::entry::Place;
+use super::entry::QueuePosition;
 use crate::engine::lease::arrival::Arrival;
 use crate::engine::lease::waiters::{MIN_OUTAGE, Waiters};
 use crate::engine::session::retry::RETRY_DELAY;
@@ -96,12 +96,12 @@ impl OwnedTicket {
                 Step::Wait { position } => {
                     let names = &session.waiting.awaited_names;
                     let queued = counted.get_or_insert_with(|| wait.waiters.count_queued(names));
-                    let place = Place {
-                        position,
-                        rank: queued.rank,
+                    let position = QueuePosition {
+                        overall: position,
+                        in_client: queued.position,
                     };
                     let arrival = requests.arrival.as_deref();
-                    self.wait_in_queue(wait, place, arrival, woken.as_mut()).boxed().await
+                    self.wait_in_queue(wait, position, arrival, woken.as_mut()).boxed().await
                 }
                 Step::Aside => {
                     self.wait_aside(wait.deadline).boxed().await;
@@ -132,7 +132,7 @@ impl OwnedTicket {
     async fn wait_in_queue(
         &mut self,
         wait: &Wait<'_>,
-        place: Place,
+        position: QueuePosition,
         arrival: Option<&Arrival>,
         woken: Pin<&mut Notified<'_>>,
     ) -> Step {
@@ -145,7 +145,7 @@ impl OwnedTicket {
             () = self.ticket.woken() => Step::Request,
             () = sleep_until(wait.deadline) => return Step::Return { token: None },
             Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::Aside,
-            () = self.recheck_due(wait, place, arrival) => Step::Request,
+            () = self.recheck_due(wait, position, arrival) => Step::Request,
             () = woken => Step::Request,
         };
         self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })

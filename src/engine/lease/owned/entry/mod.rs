@@ -18,29 +18,28 @@ use std::mem;
 
 use tokio::time::Instant;
 
-pub use self::schedule::{Pace, Place, Recheck};
+pub use self::schedule::{QueuePosition, Recheck, RecheckTiming};
 use crate::engine::session::waiting::WakeCount;
 
-/// `Wakes` is any value that changes whenever all of the client's waiters are woken.
-pub struct QueueEntry<Wakes = WakeCount> {
+pub struct QueueEntry {
     has_requested: bool,
     /// When the latest request was answered with `Queued`.
     queued_at: Option<Instant>,
-    rejoin: Rejoin<Wakes>,
+    rejoin: Rejoin,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rejoin<Wakes> {
-    /// No reply has been [`Queued::Restorable`].
+enum Rejoin {
+    /// No reply has been [`QueuedReply::Restorable`].
     Unavailable,
     /// The value is that of the latest reply.
-    Available(Wakes),
+    Available(WakeCount),
     Used,
 }
 
 /// A reply that leaves the ticket in the queue.
 #[derive(Clone, Copy)]
-pub enum Queued {
+pub enum QueuedReply {
     /// The ticket is not fair, or the backend restores no positions.
     Plain,
     /// The backend can return the ticket to its position.
@@ -50,7 +49,7 @@ pub enum Queued {
 }
 
 /// What a request tells the backend about the entry.
-pub struct Claims {
+pub struct RequestFlags {
     /// The previous request was answered with `Queued`.
     pub is_queued: bool,
     pub may_rejoin: bool,
@@ -60,7 +59,7 @@ pub struct Claims {
 #[derive(PartialEq, Debug)]
 pub struct WakeOthers;
 
-impl<Wakes: Copy + Eq> QueueEntry<Wakes> {
+impl QueueEntry {
     pub fn new() -> Self {
         Self {
             has_requested: false,
@@ -79,25 +78,30 @@ impl<Wakes: Copy + Eq> QueueEntry<Wakes> {
     }
 
     /// Until the reply arrives, the ticket is not known to be queued.
-    pub fn on_send(&mut self) -> Claims {
-        Claims {
+    pub fn on_send(&mut self) -> RequestFlags {
+        RequestFlags {
             is_queued: self.queued_at.take().is_some(),
             may_rejoin: matches!(self.rejoin, Rejoin::Available(_)),
         }
     }
 
     #[must_use]
-    pub fn on_queued(&mut self, now: Instant, reply: Queued, wakes: Wakes) -> Option<WakeOthers> {
+    pub fn on_queued(
+        &mut self,
+        now: Instant,
+        reply: QueuedReply,
+        wakes: WakeCount,
+    ) -> Option<WakeOthers> {
         self.queued_at = Some(now);
         match reply {
-            Queued::Restorable if self.rejoin != Rejoin::Used => {
+            QueuedReply::Restorable if self.rejoin != Rejoin::Used => {
                 self.rejoin = Rejoin::Available(wakes);
                 None
             }
-            Queued::Plain | Queued::Restorable => None,
+            QueuedReply::Plain | QueuedReply::Restorable => None,
             // The client's other entries are probably missing too, and their waiters may not recheck
             // for a long time. A reconnect or an eviction has already woken them, but a flush has not.
-            Queued::Restored => {
+            QueuedReply::Restored => {
                 let previous = mem::replace(&mut self.rejoin, Rejoin::Used);
                 (previous == Rejoin::Available(wakes)).then_some(WakeOthers)
             }

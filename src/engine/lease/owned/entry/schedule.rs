@@ -30,7 +30,7 @@ const BACKOFF_SCALE: Duration = Duration::from_secs(20);
 const WAITERS_PER_GROUP: usize = 64;
 
 /// What determines a ticket's interval, wherever it waits.
-pub struct Pace<'a> {
+pub struct RecheckTiming<'a> {
     pub request: &'a Request,
     /// The latest request has announced the relaxed interval.
     pub is_relaxed: bool,
@@ -40,11 +40,11 @@ pub struct Pace<'a> {
 
 /// Where a ticket waits.
 #[derive(Clone, Copy)]
-pub struct Place {
+pub struct QueuePosition {
     /// In the backend's queue, at the latest reply.
-    pub position: u64,
+    pub overall: u64,
     /// Among the client's waiters for the lock, when it joined them.
-    pub rank: usize,
+    pub in_client: usize,
 }
 
 /// When the next request is due, unless an event comes first.
@@ -61,7 +61,7 @@ pub enum Recheck {
     },
 }
 
-impl Pace<'_> {
+impl RecheckTiming<'_> {
     pub fn interval(&self) -> Duration {
         if self.is_relaxed {
             RELAXED_RECHECK_INTERVAL
@@ -80,40 +80,51 @@ impl Pace<'_> {
     }
 }
 
-impl<Wakes> QueueEntry<Wakes> {
+impl QueueEntry {
     /// Returns the end of the interval that began with the latest reply, if that was `Queued`.
-    pub fn fresh_until(&self, pace: &Pace) -> Option<Instant> {
-        self.queued_at.map(|queued_at| pace.tick_after_interval(queued_at))
+    pub fn fresh_until(&self, timing: &RecheckTiming) -> Option<Instant> {
+        self.queued_at.map(|queued_at| timing.tick_after_interval(queued_at))
     }
 
-    pub fn plan(&self, now: Instant, pace: &Pace, backend: &Capabilities, place: Place) -> Recheck {
+    pub fn plan(
+        &self,
+        now: Instant,
+        timing: &RecheckTiming,
+        backend: &Capabilities,
+        position: QueuePosition,
+    ) -> Recheck {
         if backend.needs_polling {
-            let places = u32::try_from(place.position + 1).unwrap_or(u32::MAX);
-            let delay = pace.interval().min(POLL_DELAY_PER_POSITION * places);
+            let places = u32::try_from(position.overall + 1).unwrap_or(u32::MAX);
+            let delay = timing.interval().min(POLL_DELAY_PER_POSITION * places);
             let at = self.queued_at.map_or(now, |queued_at| queued_at + delay);
             return Recheck::Poll { at };
         }
-        let mut group = (place.rank / WAITERS_PER_GROUP) as u32;
+        let mut group = (position.in_client / WAITERS_PER_GROUP) as u32;
         if backend.expires_each_waiter {
             group %= DELEGATION_GROUPS;
         }
         Recheck::Periodic {
-            at: self.fresh_until(pace).map_or(now, |end| end.max(now)),
-            backoff_until: self.end_of_backoff(pace, backend, place),
+            at: self.fresh_until(timing).map_or(now, |end| end.max(now)),
+            backoff_until: self.end_of_backoff(timing, backend, position),
             delegate_for: MAX_DELEGATION + RECHECK_INTERVAL * group,
         }
     }
 
-    fn end_of_backoff(&self, pace: &Pace, backend: &Capabilities, place: Place) -> Option<Instant> {
+    fn end_of_backoff(
+        &self,
+        timing: &RecheckTiming,
+        backend: &Capabilities,
+        position: QueuePosition,
+    ) -> Option<Instant> {
         // A cache's readers and writers act on their positions. Only its own request tells a waiter
         // for a semaphore that it no longer fits, and until then it can block the others.
-        if !matches!(pace.request.kind, Kind::Exclusive | Kind::Fair)
-            || pace.interval() != RECHECK_INTERVAL
+        if !matches!(timing.request.kind, Kind::Exclusive | Kind::Fair)
+            || timing.interval() != RECHECK_INTERVAL
         {
             return None;
         }
         let threshold = backend.backoff_threshold?.get();
-        let further_places = u32::try_from(place.position).ok()?.checked_sub(threshold)?;
+        let further_places = u32::try_from(position.overall).ok()?.checked_sub(threshold)?;
         self.queued_at?.checked_add(BACKOFF_SCALE * further_places / threshold)
     }
 }

@@ -17,7 +17,7 @@ struct Waiter {
     needs_polling: bool,
     expires_each_waiter: bool,
     position: u64,
-    rank: usize,
+    in_client: usize,
     /// From the client's epoch to the reply.
     queued_after: Duration,
 }
@@ -29,15 +29,15 @@ const HEAD: Waiter = Waiter {
     needs_polling: false,
     expires_each_waiter: false,
     position: 0,
-    rank: 0,
+    in_client: 0,
     queued_after: Duration::ZERO,
 };
 
 impl Waiter {
     fn plan(self, epoch: Instant) -> Recheck {
         let (mut entry, now) = (QueueEntry::new(), epoch + self.queued_after);
-        assert_eq!(entry.on_queued(now, Queued::Plain, 0), None);
-        let pace = Pace {
+        assert_eq!(entry.on_queued(now, QueuedReply::Plain, WakeCount(0)), None);
+        let timing = RecheckTiming {
             request: &self.request(),
             is_relaxed: self.is_relaxed,
             epoch,
@@ -48,8 +48,11 @@ impl Waiter {
             backoff_threshold: Some(BACKOFF_THRESHOLD),
             ..Capabilities::new("test", &[])
         };
-        let Self { position, rank, .. } = self;
-        entry.plan(now, &pace, &backend, Place { position, rank })
+        let position = QueuePosition {
+            overall: self.position,
+            in_client: self.in_client,
+        };
+        entry.plan(now, &timing, &backend, position)
     }
 
     /// Returns for how long it sends no request while an older waiter rechecks.
@@ -118,31 +121,33 @@ fn backlog_rechecks_in_groups_before_any_row_expires() {
         expires_each_waiter: true,
         ..HEAD
     };
-    let longest_silence = |rank| Waiter { rank, ..head }.longest_silence();
+    let longest_silence = |in_client| Waiter { in_client, ..head }.longest_silence();
     assert_eq!(longest_silence(63), 31_500 * MILLI);
     assert_eq!(longest_silence(64), 33 * SECOND);
-    assert!((0..20_000).all(|rank| longest_silence(rank) < POSTGRES_WAITER_TTL));
+    assert!((0..20_000).all(|in_client| longest_silence(in_client) < POSTGRES_WAITER_TTL));
 }
 
 #[test]
 fn groups_of_a_backlog_never_recheck_together_if_no_row_expires() {
-    let longest_silence = |rank| Waiter { rank, ..HEAD }.longest_silence();
-    assert!((0..20_000).all(|rank| longest_silence(rank) < longest_silence(rank + 64)));
+    let longest_silence = |in_client| Waiter { in_client, ..HEAD }.longest_silence();
+    assert!(
+        (0..20_000).all(|in_client| longest_silence(in_client) < longest_silence(in_client + 64))
+    );
 }
 
 #[test]
 fn reply_is_fresh_for_one_interval_or_until_the_next_request() {
     let (mut entry, now) = (QueueEntry::new(), Instant::now());
-    let pace = Pace {
+    let timing = RecheckTiming {
         request: &HEAD.request(),
         is_relaxed: false,
         epoch: now,
     };
-    let end = now + pace.interval();
-    assert_eq!(entry.on_queued(now, Queued::Plain, 0), None);
-    assert_eq!(entry.fresh_until(&pace), Some(end));
+    let end = now + timing.interval();
+    assert_eq!(entry.on_queued(now, QueuedReply::Plain, WakeCount(0)), None);
+    assert_eq!(entry.fresh_until(&timing), Some(end));
     assert!(entry.on_send().is_queued);
-    assert_eq!(entry.fresh_until(&pace), None);
+    assert_eq!(entry.fresh_until(&timing), None);
     assert!(!entry.on_send().is_queued);
 }
 
@@ -150,13 +155,13 @@ fn reply_is_fresh_for_one_interval_or_until_the_next_request() {
 fn ticket_returns_to_its_position_once() {
     let mut entry = QueueEntry::new();
     let mut may_rejoin_after = |reply| {
-        let _ = entry.on_queued(Instant::now(), reply, 0);
+        let _ = entry.on_queued(Instant::now(), reply, WakeCount(0));
         entry.on_send().may_rejoin
     };
-    assert!(!may_rejoin_after(Queued::Plain));
-    assert!(may_rejoin_after(Queued::Restorable));
-    assert!(!may_rejoin_after(Queued::Restored));
-    assert!(!may_rejoin_after(Queued::Restorable));
+    assert!(!may_rejoin_after(QueuedReply::Plain));
+    assert!(may_rejoin_after(QueuedReply::Restorable));
+    assert!(!may_rejoin_after(QueuedReply::Restored));
+    assert!(!may_rejoin_after(QueuedReply::Restorable));
     assert!(entry.is_ordered_by_number());
 }
 
@@ -165,8 +170,14 @@ fn restored_entry_wakes_the_others_unless_they_were_woken_since_its_last_reply()
     for (wakes, expected) in [(1, Some(WakeOthers)), (2, None)] {
         let (mut entry, now) = (QueueEntry::new(), Instant::now());
         for earlier in [0, 1] {
-            assert_eq!(entry.on_queued(now, Queued::Restorable, earlier), None);
+            assert_eq!(
+                entry.on_queued(now, QueuedReply::Restorable, WakeCount(earlier)),
+                None
+            );
         }
-        assert_eq!(entry.on_queued(now, Queued::Restored, wakes), expected);
+        assert_eq!(
+            entry.on_queued(now, QueuedReply::Restored, WakeCount(wakes)),
+            expected
+        );
     }
 }
