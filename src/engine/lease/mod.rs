@@ -1,6 +1,5 @@
 //! One ticket's life: acquiring it, renewing it and releasing it.
 
-mod arrival;
 pub mod owned;
 pub mod waiters;
 pub mod watchdog;

@@ -1,12 +1,19 @@
-//! What one client's waiters for one lock share: who rechecks, whether others do, and whether
-//! the backend responds.
+//! What one client's waiters for one lock share: who rechecks, whether others do, and whether the
+//! backend responds.
+//!
+//! A ticket rechecks for those behind it in the backend's queue, so the client has to know which is ahead
+//! of which. Age alone does not tell: requests from two threads can overtake each other, a request can
+//! fail and be repeated, and an evicted waiter may join at the back. Positions alone do not either,
+//! because they date from different times. So an [`Arrival`] records both.
+//!
+//! Waiters that back off share one [poll](IdlePoll) of the queue, and all waiters share an [`Outage`].
 
+use std::cmp::Ordering;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::arrival::Arrival;
 use crate::engine::session::waiting::Gauge;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
@@ -32,6 +39,19 @@ struct SentRecheck {
     sent_at: Instant,
 }
 
+/// How a ticket joined the backend's queue.
+#[derive(Clone, Copy)]
+pub struct Arrival {
+    /// See [`Ticket::sequence`](crate::engine::session::ticket::Ticket::sequence).
+    sequence: u64,
+    sent_at: Instant,
+    replied_at: Instant,
+    first_position: u64,
+    latest_position: u64,
+    /// The ticket has lost its position, and joined again at the back.
+    was_demoted: bool,
+}
+
 /// A poll of the queue's idle time, which the waiters that back off share.
 struct IdlePoll {
     next_at: Instant,
@@ -53,14 +73,6 @@ pub struct WaiterGuard<'a> {
     awaited_names: &'a Gauge,
     /// How many of the client's tasks were queued for the lock before this one.
     pub position: usize,
-}
-
-impl Drop for WaiterGuard<'_> {
-    fn drop(&mut self) {
-        if self.waiters.queued.fetch_sub(1, AcqRel) == 1 {
-            self.awaited_names.decrement();
-        }
-    }
 }
 
 impl Waiters {
@@ -165,10 +177,103 @@ impl Waiters {
     }
 }
 
+impl Drop for WaiterGuard<'_> {
+    fn drop(&mut self) {
+        if self.waiters.queued.fetch_sub(1, AcqRel) == 1 {
+            self.awaited_names.decrement();
+        }
+    }
+}
+
+impl Arrival {
+    /// Returns the arrival after a `Queued` reply. `previous` may be that of a replaced ticket.
+    pub fn after_reply(
+        previous: Option<&Self>,
+        sequence: u64,
+        sent_at: Instant,
+        position: u64,
+    ) -> Self {
+        match previous.filter(|previous| previous.is_of(sequence)) {
+            Some(&previous) if position <= previous.latest_position => Self {
+                latest_position: position,
+                ..previous
+            },
+            previous => Self {
+                sequence,
+                sent_at,
+                replied_at: Instant::now(),
+                first_position: position,
+                latest_position: position,
+                was_demoted: previous.is_some(),
+            },
+        }
+    }
+
+    pub fn is_of(&self, sequence: u64) -> bool {
+        self.sequence == sequence
+    }
+
+    /// Returns whether this ticket is ahead of `other` in the queue, as far as that is known.
+    pub fn precedes(&self, other: &Self) -> bool {
+        let is_ahead = self.replied_at <= other.sent_at
+            || (self.sent_at < other.replied_at && self.first_position <= other.first_position);
+        // The queue can move between concurrent requests, so their ages have to agree.
+        let is_older = match self.sequence.cmp(&other.sequence) {
+            Ordering::Less => true,
+            Ordering::Equal => false,
+            Ordering::Greater => other.was_demoted,
+        };
+        is_ahead && is_older
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio::time::advance;
+
     use super::*;
     use crate::protocol::timing::RECHECK_INTERVAL;
+
+    async fn reply(previous: Option<&Arrival>, sequence: u64, position: u64) -> Arrival {
+        let sent_at = Instant::now();
+        advance(Duration::from_millis(1)).await;
+        Arrival::after_reply(previous, sequence, sent_at, position)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_requests_are_ordered_by_position() {
+        let sent_at = Instant::now();
+        advance(Duration::from_millis(1)).await;
+        let [overtaken, second, third] = [(1, 6), (2, 5), (3, 7)]
+            .map(|(sequence, position)| Arrival::after_reply(None, sequence, sent_at, position));
+        assert!(!overtaken.precedes(&second));
+        assert!(overtaken.precedes(&third) && second.precedes(&third));
+        assert!(!second.precedes(&second));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn older_ticket_stays_ahead_until_its_position_rises() {
+        let older = reply(None, 1, 9).await;
+        let younger = reply(None, 2, 4).await;
+        let older = reply(Some(&older), 1, 0).await;
+        assert!(older.precedes(&younger));
+
+        let demoted = reply(Some(&older), 1, 1).await;
+        assert!(!demoted.precedes(&younger) && younger.precedes(&demoted));
+        assert!(demoted.precedes(&reply(None, 3, 2).await));
+    }
+
+    /// Otherwise all of them would recheck after the backend has lost its queue.
+    #[tokio::test(start_paused = true)]
+    async fn tickets_that_are_demoted_together_have_a_new_order() {
+        let (older, younger) = (reply(None, 1, 0).await, reply(None, 2, 1).await);
+        let sent_at = Instant::now();
+        advance(Duration::from_millis(1)).await;
+        let younger = Arrival::after_reply(Some(&younger), 2, sent_at, 5);
+        let older = Arrival::after_reply(Some(&older), 1, sent_at, 6);
+        assert!(younger.precedes(&older) && !older.precedes(&younger));
+        assert!(!younger.precedes(&younger));
+    }
 
     /// As after an outage, in which each task has retried at its own times.
     #[tokio::test(start_paused = true)]
@@ -178,7 +283,7 @@ mod tests {
         random.shuffle(&mut sequences);
         for (position, sequence) in (0..).zip(sequences) {
             let sent_at = Instant::now();
-            tokio::time::advance(Duration::from_millis(1)).await;
+            advance(Duration::from_millis(1)).await;
             arrivals.push(Arrival::after_reply(None, sequence, sent_at, position));
         }
         random.shuffle(&mut arrivals);

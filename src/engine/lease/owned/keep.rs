@@ -1,34 +1,31 @@
-//! Kept holds, which outlive their client and expire after a fixed time.
+//! Passing a hold from one ticket to another.
+//!
+//! [`keep`](OwnedTicket::keep) turns a hold into a kept hold, which outlives its client and expires after
+//! a fixed time. A new ticket can [take it over](OwnedTicket::take_over) with `Operation::Transfer`. A
+//! transfer from a ticket to itself [releases part of its hold](OwnedTicket::shrink).
+//!
+//! A hold that other tasks go on using cannot be passed on. It gets a
+//! [second hold](OwnedTicket::duplicate) beside it instead, which can be kept, or
+//! [assigned](OwnedTicket::assign) to another owner.
 
 use std::mem;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::OwnedTicket;
+use super::{OwnedTicket, Wait};
+use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
+use crate::engine::session::renewal::renew_one;
 use crate::engine::session::retry::RETRY_DELAY;
+use crate::engine::session::ticket::{PinnedTicket, Ticket};
 use crate::error::{LockError, LossReason};
-use crate::protocol::{BackendError, Kind, MAX_LEASE, Operation, Reply, Request};
+use crate::protocol::{
+    BackendError, Grant, Kind, MAX_LEASE, Operation, Reply, Request, TicketTags,
+};
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
-/// A kept hold that later guards of the same holder can extend.
-pub struct KeptCopy {
-    request: Request,
-    expires_at: Mutex<Instant>,
-    may_be_shortened: AtomicBool,
-}
-
-/// Sets its flag when dropped, because the request may still arrive. Forget it after a reply.
-struct Unanswered<'a>(&'a AtomicBool);
-
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
-}
 
 impl OwnedTicket {
     /// Turns the hold into a kept hold that expires after `duration`, with `Keep` or `Detach`. The
@@ -84,6 +81,116 @@ impl OwnedTicket {
             "cannot detach {name:?} while it is re-entered (release the other guards first)"
         ))
     }
+
+    /// Moves the hold of `kept_ticket` to this new ticket, and continues it under `token`.
+    pub async fn take_over(&mut self, kept_ticket: &str, token: i64) -> Result<(), LockError> {
+        let (grant, sent_at) = transfer(&self.session, &self.ticket, kept_ticket.into()).await?;
+        self.ticket.on_granted(Grant { token, ..grant }, sent_at);
+        if grant.token < token && self.ticket.request.kind != Kind::Read {
+            self.raise_token(token).await?;
+        }
+        self.session.ensure_open()?;
+        self.begin_use().map(drop).ok_or(LockError::Lost)
+    }
+
+    /// Releases all but `remaining` of a ticket's permits.
+    pub async fn shrink(
+        session: &Session,
+        ticket: &PinnedTicket,
+        remaining: u32,
+    ) -> Result<(), LockError> {
+        // Even without a reply, the backend may have granted the others to a waiter.
+        ticket.shrink_to(remaining);
+        let (grant, sent_at) = transfer(session, ticket, ticket.request.ticket.clone()).await?;
+        ticket.on_renewed(grant, sent_at);
+        Ok(())
+    }
+
+    /// Acquires a second hold by re-entering that of `original`.
+    ///
+    /// Other clients can re-enter through the second hold, and get their token from the backend. So
+    /// this also raises that token to the latest one that a local handoff has issued.
+    pub async fn duplicate(
+        session: &Arc<Session>,
+        original: &PinnedTicket,
+        kind: Kind,
+    ) -> Result<Self, LockError> {
+        let request = &original.request;
+        let owner = Some(request.owner_or_ticket().into());
+        let ticket = session.register(
+            request.lock.clone(),
+            kind,
+            request.permits,
+            owner,
+            original.effective_lease(),
+            &TicketTags::of(&request.ticket),
+        );
+        let mut duplicate = Self::new(session.clone(), ticket);
+        while original.is_held() {
+            match duplicate.acquire(&Wait::new(&Waiters::default(), Instant::now())).await {
+                Ok(token) => {
+                    let current_token = original.last_token();
+                    if token.is_some_and(|token| token < current_token) {
+                        duplicate.raise_token(current_token).await?;
+                    }
+                    // A free lock is granted too, so check that there was a hold to re-enter.
+                    let renewed =
+                        session.with_retry(|_| renew_one(session, original, None)).await?;
+                    return token.and(renewed).map(|_| duplicate).ok_or(LockError::Lost);
+                }
+                Err(error @ (LockError::Deadlock | LockError::Refused(_))) => return Err(error),
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+        Err(LockError::Lost)
+    }
+
+    /// Makes `owner` the owner that the backend stores with the hold.
+    pub async fn assign(&self, owner: Arc<str>) -> Result<(), LockError> {
+        let request = Request {
+            owner: Some(owner),
+            ..self.ticket.request.clone()
+        };
+        let reply = self
+            .session
+            .with_retry(|backend| backend.call(Operation::Assign, &request))
+            .await?;
+        match reply {
+            Reply::Granted(_) => Ok(()),
+            _ => Err(LockError::Lost),
+        }
+    }
+}
+
+/// Returns the grant and the time at which its request was sent.
+async fn transfer(
+    session: &Session,
+    ticket: &Ticket,
+    source: Arc<str>,
+) -> Result<(Grant, Instant), LockError> {
+    let request = &Request {
+        owner: Some(source),
+        permits: ticket.permits(),
+        ..ticket.request.clone()
+    };
+    let (reply, sent_at) = session
+        .with_retry(|backend| async move {
+            let sent_at = ticket.now();
+            Ok::<_, BackendError>((backend.call(Operation::Transfer, request).await?, sent_at))
+        })
+        .await?;
+    let Reply::Granted(grant) = reply else {
+        ticket.on_not_held(sent_at);
+        return Err(LockError::Lost);
+    };
+    Ok((grant, sent_at))
+}
+
+/// A kept hold that later guards of the same holder can extend.
+pub struct KeptCopy {
+    request: Request,
+    expires_at: Mutex<Instant>,
+    may_be_shortened: AtomicBool,
 }
 
 impl KeptCopy {
@@ -116,5 +223,14 @@ impl KeptCopy {
         let mut expires_at = self.expires_at.lock_unpoisoned();
         *expires_at = (*expires_at).max(now + duration.min(MAX_LEASE));
         *expires_at - now
+    }
+}
+
+/// Sets its flag when dropped, because the request may still arrive. Forget it after a reply.
+struct Unanswered<'a>(&'a AtomicBool);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
     }
 }

@@ -1,22 +1,23 @@
 //! One ticket's requests, from acquire to release.
 //!
 //! An [`OwnedTicket`] owns a ticket, whether it is still queued or already granted, and releases it on
-//! drop. That is what makes every acquire cancel safe. [`wait`] has the acquire loop, [`request`] sends
-//! its requests, [`entry`] decides when they are due, and [`recheck`] and [`backoff`] wait until then.
-//! [`aside`] keeps a writer from stalling readers, and [`tokens`] issues fencing tokens to the tasks that
-//! use the hold. [`finish`] is the release that also confirms the hold.
+//! drop. That is what makes every acquire cancel safe. Once the ticket is granted, each task that uses
+//! its hold gets a fencing token from [`begin_use`](OwnedTicket::begin_use).
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`wait`] | The acquire loop and its requests. Start here |
+//! | [`recheck`] | Sleeps until a waiter has to repeat its request |
+//! | [`entry`] | What that request says about the ticket's place in the queue, and its earliest time |
+//! | [`takeover`] | Tells whether a grant followed the expiry of another's lease |
+//! | [`finish`] | The release that also confirms the hold |
+//! | [`keep`] | Passes a hold to another ticket |
 
-mod aside;
-mod backoff;
-mod duplicate;
 mod entry;
 mod finish;
 mod keep;
 mod recheck;
-mod request;
 mod takeover;
-mod tokens;
-mod transfer;
 mod wait;
 
 use std::sync::{Arc, Mutex};
@@ -33,7 +34,7 @@ use crate::engine::session::renewal::renew_unpinned;
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::waiting::Aside;
 use crate::error::{LockError, Lost};
-use crate::protocol::{BackendError, Kind, PendingReply, Reply};
+use crate::protocol::{BackendError, Kind, PendingReply, Reply, TOKENS_PER_GRANT};
 use crate::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 pub struct OwnedTicket {
@@ -44,7 +45,7 @@ pub struct OwnedTicket {
     entry: entry::QueueEntry,
     /// An unanswered request, which the next task resumes if the sender is cancelled. The mutex
     /// only makes `OwnedTicket` `Sync`.
-    in_flight: Mutex<Option<request::InFlight>>,
+    in_flight: Mutex<Option<wait::InFlight>>,
     /// Only for a writer that has been queued, until it is granted the lock.
     aside: Option<Arc<Aside>>,
     /// Only for a ticket that has been queued for a while.
@@ -128,6 +129,73 @@ impl OwnedTicket {
         self.release_on_drop.store(false, Relaxed);
         self.ticket.end();
         self.session.registry.unregister(&self.ticket)
+    }
+}
+
+/// The fencing tokens of the tasks that use the hold in turn.
+///
+/// A grant with token `t` reserves `t..t + TOKENS_PER_GRANT`. Each local handoff issues the next
+/// one, except the last, which the backend gives to subsequent readers. When the range is
+/// exhausted, a renewal raises the backend's token and thereby extends the range.
+impl OwnedTicket {
+    /// Marks the hold as in use and issues the next token. Returns `None` if the lock is not held
+    /// or the range is exhausted.
+    pub fn begin_use(&mut self) -> Option<i64> {
+        let granted = self.ticket.begin_use()?;
+        if self.is_range_exhausted(granted) {
+            self.ticket.end_use();
+            return None;
+        }
+        // The reply to an earlier request would mislead the next wait.
+        *self.in_flight() = None;
+        self.aside = None;
+        self.report_takeover();
+        let token = self.ticket.issue_token(granted);
+        self.token = token;
+        if token == granted && self.ticket.has_short_lease() {
+            self.session.renewals.schedule_early(&self.ticket);
+        }
+        Some(token)
+    }
+
+    /// Returns whether the current task is the first to use the grant.
+    pub fn is_first_use(&self) -> bool {
+        self.ticket.token() == Some(self.ticket.last_token())
+    }
+
+    /// Extends the token range if it is exhausted. Returns whether the ticket is still usable: not
+    /// every backend can raise a token.
+    pub async fn refill_tokens(&self) -> bool {
+        let Some(granted) = self.ticket.token().filter(|granted| self.is_range_exhausted(*granted))
+        else {
+            return !self.ticket.is_ended();
+        };
+        // One token per elapsed microsecond keeps the range from outrunning the server's clock,
+        // from which tokens restart after data loss.
+        let by_clock = granted + self.ticket.held_for().as_micros() as i64;
+        let floor = by_clock.max(self.range_end(granted));
+        let is_raised = self.renew(Some(floor)).await == Ok(Some(floor));
+        if is_raised {
+            self.range_start.store(floor, Relaxed);
+        }
+        is_raised
+    }
+
+    /// Tells the backend of a token that this or another client has issued locally, so that an
+    /// owner's re-entry does not get a lower one.
+    async fn raise_token(&self, token: i64) -> Result<(), LockError> {
+        let raise = |_| self.renew(Some(token));
+        let raised = self.session.with_retry(raise).await?;
+        raised.map(drop).ok_or(LockError::Lost)
+    }
+
+    fn range_end(&self, granted: i64) -> i64 {
+        self.range_start.load(Relaxed).max(granted) + TOKENS_PER_GRANT
+    }
+
+    fn is_range_exhausted(&self, granted: i64) -> bool {
+        let reader_token = self.range_end(granted) - 1;
+        self.ticket.last_token() + 1 == reader_token
     }
 }
 

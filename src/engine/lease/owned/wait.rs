@@ -1,21 +1,38 @@
-//! The acquire loop: send the request, wait in the queue for a handoff, recheck periodically.
+//! The wait for a lock, from its first request to its grant.
+//!
+//! [`OwnedTicket::acquire`] is a loop of [steps](Step). It sends a request, which the backend grants,
+//! queues or rejects. A queued ticket then sleeps until the backend hands it the lock, its deadline
+//! passes, or a [recheck](super::recheck) is due. A recheck is the same request again, and so is the
+//! retry after an error.
+//!
+//! The ticket and its request in flight belong to the `OwnedTicket`, and not to the future. So if a task
+//! is cancelled, the next one resumes its wait at the same position.
+//!
+//! A writer may also step aside: it leaves the queue, so that an unresponsive cache does not stall the
+//! readers behind it. `engine::cache::blocked` decides when.
 
 use std::pin::{Pin, pin};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
+use tokio::runtime::{self, Handle};
 use tokio::sync::futures::Notified;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::OwnedTicket;
-use super::entry::QueuePosition;
-use crate::engine::lease::arrival::Arrival;
-use crate::engine::lease::waiters::{MIN_OUTAGE, Waiters};
+use super::entry::{QueuePosition, QueuedReply, WakeOthers};
+use crate::engine::lease::waiters::{Arrival, MIN_OUTAGE, Waiters};
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::waiting::Aside;
 use crate::error::LockError;
-use crate::protocol::{BackendError, HANDOFF_LEASE, Operation, Reply, Request};
+use crate::protocol::{
+    BackendError, HANDOFF_LEASE, Kind, Operation, PendingReply, Reply, Request, Result, TicketId,
+};
+
+/// A writer that is about to time out returns for this long, in case the lock has become available.
+const FINAL_QUEUE_TIME: Duration = Duration::from_millis(200);
 
 /// Receives a waiter's queue position.
 pub type PositionCallback = dyn Fn(u64) + Send + Sync;
@@ -71,6 +88,37 @@ struct Requests {
     arrival: Option<Box<Arrival>>,
 }
 
+impl Requests {
+    fn new(wait: &Wait<'_>, unavailable_after: Duration) -> Self {
+        let now = Instant::now();
+        Self {
+            may_queue: wait.deadline > now,
+            sent_at: now,
+            outage_limit: (wait.deadline - wait.started).max(MIN_OUTAGE).min(unavailable_after),
+            arrival: None,
+        }
+    }
+
+    fn has_arrived(&self, sequence: u64) -> bool {
+        self.arrival.as_ref().is_some_and(|arrival| arrival.is_of(sequence))
+    }
+
+    fn record_arrival(&mut self, sequence: u64, position: u64) {
+        let arrival =
+            Arrival::after_reply(self.arrival.as_deref(), sequence, self.sent_at, position);
+        self.arrival = Some(Box::new(arrival));
+    }
+}
+
+/// A request that has been sent, and whose reply no task has applied yet.
+pub(super) struct InFlight {
+    reply: PendingReply,
+    sent_at: Instant,
+    /// The runtime that owns the request's timers.
+    runtime: runtime::Id,
+}
+
+/// The loop and its steps.
 impl OwnedTicket {
     /// Waits for the lock and returns a fencing token, or `None` at the deadline.
     ///
@@ -126,29 +174,6 @@ impl OwnedTicket {
         } else {
             Step::Request
         }
-    }
-
-    /// `woken` completes when all of the client's waiters have to repeat their requests.
-    async fn wait_in_queue(
-        &mut self,
-        wait: &Wait<'_>,
-        position: QueuePosition,
-        arrival: Option<&Arrival>,
-        woken: Pin<&mut Notified<'_>>,
-    ) -> Step {
-        let must_step_aside = self.aside_before(wait.deadline).map(|aside| async {
-            aside.becomes(true).await;
-            self.aside_before(wait.deadline)
-        });
-        let step = tokio::select! {
-            biased;
-            () = self.ticket.woken() => Step::Request,
-            () = sleep_until(wait.deadline) => return Step::Return { token: None },
-            Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::Aside,
-            () = self.recheck_due(wait, position, arrival) => Step::Request,
-            () = woken => Step::Request,
-        };
-        self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })
     }
 
     async fn request(
@@ -221,6 +246,29 @@ impl OwnedTicket {
         }
     }
 
+    /// `woken` completes when all of the client's waiters have to repeat their requests.
+    async fn wait_in_queue(
+        &mut self,
+        wait: &Wait<'_>,
+        position: QueuePosition,
+        arrival: Option<&Arrival>,
+        woken: Pin<&mut Notified<'_>>,
+    ) -> Step {
+        let must_step_aside = self.aside_before(wait.deadline).map(|aside| async {
+            aside.becomes(true).await;
+            self.aside_before(wait.deadline)
+        });
+        let step = tokio::select! {
+            biased;
+            () = self.ticket.woken() => Step::Request,
+            () = sleep_until(wait.deadline) => return Step::Return { token: None },
+            Some(Some(_)) = OptionFuture::from(must_step_aside) => Step::Aside,
+            () = self.recheck_due(wait, position, arrival) => Step::Request,
+            () = woken => Step::Request,
+        };
+        self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })
+    }
+
     fn on_rejected(&mut self, rejection: Reply) -> Result<Step, LockError> {
         let Request { lock, limit, .. } = &self.ticket.request;
         match rejection {
@@ -242,24 +290,175 @@ impl OwnedTicket {
     }
 }
 
-impl Requests {
-    fn new(wait: &Wait<'_>, unavailable_after: Duration) -> Self {
-        let now = Instant::now();
-        Self {
-            may_queue: wait.deadline > now,
-            sent_at: now,
-            outage_limit: (wait.deadline - wait.started).max(MIN_OUTAGE).min(unavailable_after),
-            arrival: None,
+/// Sending one request, and applying its reply to the ticket.
+impl OwnedTicket {
+    /// Sends a request, unless a cancelled task left one in flight that can still be trusted.
+    fn send(&mut self, operation: Operation, deadline: Instant) -> Result<(), LockError> {
+        let runtime = Handle::current().id();
+        let trusted_since = self
+            .in_flight()
+            .as_ref()
+            .and_then(|request| (request.runtime == runtime).then_some(request.sent_at));
+        if trusted_since.is_none_or(|sent_at| self.ticket.is_unconfirmed_since(sent_at))
+            || !self.rechecks_before(deadline)
+        {
+            *self.in_flight() = None;
+            let sent_at = self.ticket.now();
+            let adjusted = self.prepare_request(deadline);
+            let request = adjusted.as_deref().unwrap_or(&self.ticket.request);
+            let reply = self.session.send(self.session.link.locate(Some(runtime)), |backend| {
+                backend.submit(operation, request)
+            })?;
+            *self.in_flight() = Some(InFlight {
+                reply,
+                sent_at,
+                runtime,
+            });
         }
+        Ok(())
     }
 
-    fn has_arrived(&self, sequence: u64) -> bool {
-        self.arrival.as_ref().is_some_and(|arrival| arrival.is_of(sequence))
+    /// Awaits the request in flight and applies its reply to the ticket.
+    async fn receive(&mut self) -> Result<Reply> {
+        let request = self.in_flight().as_mut().expect("`send` precedes `receive`");
+        let sent_at = request.sent_at;
+        let reply = (&mut request.reply).await;
+        *self.in_flight() = None;
+        match reply {
+            Ok(_) => self.session.link.on_reply(),
+            Err(_) => self.session.link.on_failure(),
+        }
+        match reply {
+            Ok(Reply::Granted(grant)) => self.ticket.on_granted(grant, sent_at),
+            Ok(Reply::Queued { .. }) if self.is_restorable() => {
+                self.on_queued(QueuedReply::Restorable, sent_at)
+            }
+            Ok(Reply::Queued { .. }) => self.on_queued(QueuedReply::Plain, sent_at),
+            Ok(Reply::Rejoined { position }) => {
+                self.on_queued(QueuedReply::Restored, sent_at);
+                // The lock may have been handed to it, and that message can be late or lost.
+                if position == 0 {
+                    self.ticket.on_recheck();
+                }
+                return Ok(Reply::Queued { position });
+            }
+            _ => {}
+        }
+        reply
     }
 
-    fn record_arrival(&mut self, sequence: u64, position: u64) {
-        let arrival =
-            Arrival::after_reply(self.arrival.as_deref(), sequence, self.sent_at, position);
-        self.arrival = Some(Box::new(arrival));
+    fn is_restorable(&self) -> bool {
+        TicketId::parse(&self.ticket.request.ticket).is_fair()
+            && self.session.capabilities().restores_positions
+    }
+
+    fn on_queued(&mut self, reply: QueuedReply, sent_at: Instant) {
+        let waiting = &self.session.waiting;
+        if let Some(WakeOthers) = self.entry.on_queued(Instant::now(), reply, waiting.wake_count())
+        {
+            waiting.wake_all();
+        }
+        self.ticket.on_queued(sent_at);
+    }
+
+    pub(super) fn in_flight(&mut self) -> &mut Option<InFlight> {
+        self.in_flight.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Stepping aside, which only a writer that is not fair does.
+impl OwnedTicket {
+    /// Gives a new write ticket a signal that the caller can watch too.
+    pub(in crate::engine) fn with_aside(mut self, aside: Arc<Aside>) -> Self {
+        self.aside = Some(aside);
+        self
+    }
+
+    /// Reports a request that was queued or found the lock busy.
+    fn report_not_granted(&mut self, reply: Reply) {
+        let request = &self.ticket.request;
+        // A fair writer keeps its place.
+        if self.aside.is_none()
+            && request.kind == Kind::Write
+            && reply != Reply::Busy
+            && !TicketId::parse(&request.ticket).is_fair()
+        {
+            self.aside = Some(Arc::default());
+        }
+        let observer = &self.session.waiting.observer;
+        observer.on_not_granted(&self.session, &self.ticket, reply, self.aside.as_ref());
+    }
+
+    /// Returns the writer's signal to step aside, if there is time for that before `deadline`.
+    fn aside_before(&self, deadline: Instant) -> Option<&Aside> {
+        self.aside
+            .as_deref()
+            .filter(|_| Instant::now() + 2 * FINAL_QUEUE_TIME < deadline)
+    }
+
+    /// Leaves the queue, and completes when the writer should join it again.
+    async fn wait_aside(&mut self, deadline: Instant) {
+        // A late release of the same ticket could end the hold that it gets after its return.
+        if self.entry.has_requested() {
+            self.restart(self.ticket.request.waiter_timeout);
+        }
+        let Some(aside) = &self.aside else {
+            return;
+        };
+        // A client that closes ends its tickets.
+        let returns = async {
+            tokio::select! {
+                biased;
+                () = aside.becomes(false) => {}
+                () = self.ticket.woken() => {}
+            }
+        };
+        let last_chance = deadline.checked_sub(FINAL_QUEUE_TIME).unwrap_or(deadline);
+        let _ = timeout_at(last_chance, returns).await;
+    }
+}
+
+/// Single requests without the loop, for the tickets of caches and probes.
+impl OwnedTicket {
+    /// Sends one request that does not queue, and is not retried. The ticket must be new.
+    pub(in crate::engine) async fn attempt(self) -> Result<Option<Self>> {
+        self.send_attempt().await?.claim_attempt().await
+    }
+
+    /// The first half of [`attempt`](Self::attempt), for a task that does not use the hold itself. A
+    /// hold that is never claimed is never renewed.
+    pub(in crate::engine) async fn send_attempt(mut self) -> Result<Self> {
+        if self.send(Operation::TryAcquire, Instant::now()).is_ok()
+            && let Some(request) = self.in_flight()
+        {
+            request.reply = PendingReply::Ready(Ok((&mut request.reply).await?));
+        }
+        Ok(self)
+    }
+
+    /// The second half, which does not wait.
+    pub(in crate::engine) async fn claim_attempt(mut self) -> Result<Option<Self>> {
+        // The client is closed.
+        if self.in_flight().is_none() {
+            return Ok(None);
+        }
+        if self.receive().await? == Reply::Busy {
+            self.disown();
+        }
+        Ok(self.begin_use().map(|_| self))
+    }
+
+    /// Sends one request, and keeps the ticket only if that has queued it. The ticket must be new.
+    pub(in crate::engine) async fn enqueue(mut self) -> Option<Self> {
+        self.send(Operation::Acquire, Instant::now()).ok()?;
+        matches!(self.receive().await, Ok(Reply::Queued { .. })).then_some(self)
+    }
+
+    /// Requests a hold that no task uses, or extends its lease. It does not queue, and is not retried.
+    pub(in crate::engine) async fn hold_unused(&mut self) -> Result<()> {
+        if self.send(Operation::TryAcquire, Instant::now()).is_ok() {
+            self.receive().await?;
+        }
+        Ok(())
     }
 }
