@@ -44,9 +44,10 @@ use std::sync::Arc;
 
 pub use acquire::call_probes::PostedProbes;
 pub use acquire::deadlock::Suspect;
-pub use acquire::receipt::ReceiptClaim;
 pub use acquire::resources::held_resources;
-pub use acquire::table::{IdlePolicy, LockEntry, LockTable, MAX_STORED_NAME_BYTES, bound_name};
+pub use acquire::table::{
+    IdlePolicy, LockEntry, LockTable, MAX_STORED_NAME_BYTES, ReceiptClaim, bound_name,
+};
 pub use acquire::{Acquire, LockOptions};
 pub use cache::ended::EndedEntries;
 pub use cache::generation::{Generation, Generations};

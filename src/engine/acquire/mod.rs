@@ -7,7 +7,6 @@ pub mod call_probes;
 pub mod deadlock;
 mod options;
 mod owner;
-pub mod receipt;
 pub mod resources;
 mod strategy;
 pub mod table;

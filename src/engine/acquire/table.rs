@@ -30,7 +30,7 @@ use crate::error::LockError;
 use crate::protocol::timing::WATCHDOG_INTERVAL;
 use crate::protocol::{Feature, Kind, RELAXED_RECHECK_INTERVAL};
 use crate::sync::MutexExt;
-use crate::sync::atomic::{AtomicBool, AtomicUsize};
+use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use crate::telemetry::DeadlockLog;
 
 /// The task at the front of a local queue is polled at least once per recheck. After this long
@@ -85,7 +85,7 @@ pub struct LockEntry {
     owners: OnceLock<Box<Owners>>,
     /// The read hold that new readers join.
     shared_read: Mutex<Weak<Permit>>,
-    pub(super) is_receipt_claimed: AtomicBool,
+    is_receipt_claimed: AtomicBool,
     /// For the deadlock warnings.
     last_acquire: Mutex<Option<LastAcquire>>,
     deadlocks: OnceLock<Box<DeadlockLog>>,
@@ -108,6 +108,11 @@ struct KeyedQueue {
     key: QueueKey,
     queue: Arc<LocalQueue>,
 }
+
+/// Keeps the client's later writes from replacing a lock's receipt, until it is dropped.
+///
+/// A client has one receipt for each lock, so only one of its writes can rely on it at a time.
+pub struct ReceiptClaim(Arc<LockEntry>);
 
 impl LockTable {
     pub fn new(session: Arc<Session>, idle_policy: IdlePolicy) -> Arc<Self> {
@@ -286,6 +291,12 @@ impl LockEntry {
         *self.shared_read.lock_unpoisoned() = Arc::downgrade(permit);
     }
 
+    /// Returns `None` if an earlier write still waits for its outcome.
+    pub fn claim_receipt(self: &Arc<Self>) -> Option<ReceiptClaim> {
+        let was_claimed = self.is_receipt_claimed.swap(true, SeqCst);
+        (!was_claimed).then(|| ReceiptClaim(self.clone()))
+    }
+
     /// Records a new holder and applies the idle policy.
     pub fn on_acquired(self: &Arc<Self>, claim: &Claim) {
         let ticket = claim.ticket();
@@ -338,5 +349,11 @@ impl Drop for LockEntry {
         if let Ok(known) = entries.find_entry(self.hash, is_own) {
             known.remove();
         }
+    }
+}
+
+impl Drop for ReceiptClaim {
+    fn drop(&mut self) {
+        self.0.is_receipt_claimed.store(false, SeqCst);
     }
 }

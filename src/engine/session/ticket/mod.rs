@@ -65,10 +65,9 @@
 mod atomics;
 mod pinned;
 mod queries;
-mod replies;
 mod role;
 mod state;
-mod usage;
+mod transitions;
 
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
