@@ -9,7 +9,8 @@
 //!    load prevails.
 //!
 //! A refresh has no flight. A lookup that cannot use the old entry confirms it or loads for itself,
-//! and so never waits for a refresh or receives its error.
+//! and so never waits for a refresh or receives its error. A value that its refreshes fail to replace
+//! has a [`Backoff`], which spaces them out.
 
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,6 +37,7 @@ use crate::engine::{CallStack, Load, Ticket, Validity};
 use crate::error::LockError;
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
+use crate::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use crate::telemetry::RefreshLog;
 
 /// How many refreshes one cache runs at once. A batch of keys counts as one.
@@ -43,6 +45,13 @@ const MAX_RUNNING: usize = 32;
 
 /// How many of them may be retries, so that keys whose loads always hang leave room for the others.
 const MAX_RETRIES: usize = MAX_RUNNING / 2;
+
+/// The bits of a [`Backoff`] that count its attempts.
+const ATTEMPT_BITS: u32 = 3;
+const ATTEMPT_MASK: u32 = (1 << ATTEMPT_BITS) - 1;
+
+/// The longest pause of a [`Backoff`] is 31 s.
+const MAX_DOUBLINGS: u32 = 5;
 
 /// The refreshes of one cache.
 #[derive(Default)]
@@ -294,4 +303,28 @@ fn is_closing<T>(core: &Core<T>) -> bool {
 
 async fn pause(length: Duration) {
     with_timers(pin!(async { sleep(length).await })).await;
+}
+
+/// Spaces out the refreshes of a value that they fail to replace.
+///
+/// The low bits count the attempts. The others are the value's age in seconds from which the next is
+/// allowed. Four bytes fit into an entry's padding, so a cache without refreshes pays nothing.
+#[derive(Default)]
+pub struct Backoff(AtomicU32);
+
+impl Backoff {
+    pub fn is_over(&self, age: Duration) -> bool {
+        age.as_secs() >= u64::from(self.0.load(Relaxed) >> ATTEMPT_BITS)
+    }
+
+    pub fn has_attempts(&self) -> bool {
+        self.0.load(Relaxed) != 0
+    }
+
+    /// Records an attempt that has ended at `age`. The pauses are 0, 1, 3, 7, 15 and then 31 s.
+    pub fn extend(&self, age: Duration) {
+        let attempts = (self.0.load(Relaxed) & ATTEMPT_MASK).min(MAX_DOUBLINGS);
+        let next = (age.as_secs() + (1 << attempts) - 1).min((u32::MAX >> ATTEMPT_BITS).into());
+        self.0.store(((next as u32) << ATTEMPT_BITS) | (attempts + 1), Relaxed);
+    }
 }

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
 
 use tokio::time::Instant;
 
-use super::backoff::Backoff;
 use super::eviction::{Displaced, Queues, Usage};
+use super::refresh::Backoff;
 use crate::engine::{CachedRead, Generation};
 use crate::protocol::signal::stable_hash;
 use crate::sync::{MutexExt, RwLockExt};
