@@ -17,8 +17,6 @@
 //!
 //! Start with `memory`, which states the locking rules in plain Rust.
 
-#[cfg(all(test, target_os = "linux"))]
-mod close_tests;
 mod credentials;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod ephemeral;
@@ -32,10 +30,6 @@ mod mysql;
 #[cfg(feature = "network")]
 mod net;
 mod options;
-#[cfg(test)]
-mod owner_tests;
-#[cfg(all(test, feature = "network"))]
-mod password_tests;
 #[cfg(feature = "network")]
 mod policy;
 #[cfg(feature = "postgres")]
@@ -46,10 +40,10 @@ mod redis;
 mod redisson;
 #[cfg(feature = "driver")]
 mod redlock;
-#[cfg(all(test, feature = "network"))]
-mod refusal_tests;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql_template;
+#[cfg(test)]
+mod tests;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 

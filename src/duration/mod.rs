@@ -1,8 +1,7 @@
 //! The duration syntax that URLs, `Config` and the CLI share.
 
 #[cfg(test)]
-#[path = "../../tests/unit/duration_properties.rs"]
-mod properties;
+mod tests;
 mod units;
 
 use std::fmt;

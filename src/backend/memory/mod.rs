@@ -1,12 +1,10 @@
 //! An in-process backend for tests and examples.
 //!
-//! It must behave exactly like the Redis lock script, which `differential.rs` checks with random
-//! operations. Leases follow tokio's clock, so tests can pause and advance time.
+//! It must behave exactly like the Redis lock script, which `backend/tests/differential` checks with
+//! random operations. Leases follow tokio's clock, so tests can pause and advance time.
 //!
 //! Start with `state`, which has the locking rules.
 
-#[cfg(all(test, feature = "driver"))]
-mod differential;
 mod link;
 mod state;
 
@@ -64,9 +62,9 @@ pub fn open(url: &Url, options: &BackendOptions) -> Result<BackendHandle, Connec
 
 /// The state that clients share.
 #[derive(Default)]
-struct Server {
+pub(super) struct Server {
     /// A released lock keeps its entry, which records its last fencing token.
-    locks: BTreeMap<Arc<str>, LockState>,
+    pub locks: BTreeMap<Arc<str>, LockState>,
     fenced_values: HashMap<String, FencedValue>,
 }
 
@@ -99,13 +97,13 @@ impl Server {
     }
 }
 
-struct MemoryBackend {
+pub(super) struct MemoryBackend {
     server: Arc<Mutex<Server>>,
     events: Link,
 }
 
 impl MemoryBackend {
-    fn attach(server: Arc<Mutex<Server>>) -> BackendHandle {
+    pub fn attach(server: Arc<Mutex<Server>>) -> BackendHandle {
         let (sender, events) = Link::new();
         BackendHandle {
             backend: Arc::new(Self {

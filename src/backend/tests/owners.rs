@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use support::time::with_timeout;
 
-use super::{BackendKind, BackendOptions};
+use crate::backend::{BackendKind, BackendOptions};
 use crate::protocol::Operation::{
     self, Acquire, Assign, Detach, Keep, PrepareDetach, PrepareResize, ReadSize, Reenter, Release,
     Renew, Resize, Transfer, TryAcquire,
 };
 use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request};
-#[cfg(feature = "network")]
-use crate::support;
 use crate::url::Url;
 
 const CLIENTS: [&str; 2] = ["a-000000000000000a", "b-000000000000000b"];
@@ -417,7 +415,7 @@ async fn postgres() {
     tokio::spawn(connection);
     let setup = concat!(
         "CREATE ROLE app LOGIN; ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;",
-        include_str!("../../sql/lock.v1.sql"),
+        include_str!("../../../sql/lock.v1.sql"),
         "GRANT USAGE ON SCHEMA lockwright TO app;
         GRANT ALL ON ALL TABLES IN SCHEMA lockwright TO app;
         GRANT ALL ON ALL SEQUENCES IN SCHEMA lockwright TO app;

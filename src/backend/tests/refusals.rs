@@ -3,7 +3,7 @@
 use support::server::ReservedPort;
 use support::time::with_timeout;
 
-use super::BackendOptions;
+use crate::backend::BackendOptions;
 use crate::url::{BackendKind, Url};
 
 /// Each `HOST` in `url` stands for a loopback port on which nothing listens.

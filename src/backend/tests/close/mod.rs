@@ -9,7 +9,7 @@ mod sockets;
 
 use futures_util::FutureExt;
 
-use super::BackendOptions;
+use crate::backend::BackendOptions;
 use crate::protocol::{BackendError, BackendHandle, Kind, Operation, Reply, Request};
 use crate::url::{BackendKind, Url};
 

@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use support::{resp, server};
 use tokio::time::{Instant, advance};
 
-use super::{MemoryBackend, Server};
+use crate::backend::memory::{MemoryBackend, Server};
 use crate::backend::redis::scripts::{self, Script};
 use crate::protocol::Operation::{
     self, Acquire, Assign, Detach, Keep, Reenter, Release, Renew, Resize, Revoke, TryAcquire,
