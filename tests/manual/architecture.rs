@@ -1,4 +1,4 @@
-//! Checks the chains of calls in `docs/architecture.md` against the source.
+//! Checks the chains of calls in `docs/architecture.md` and `CONTRIBUTING.md` against the source.
 
 use std::path::Path;
 
@@ -28,7 +28,11 @@ fn defines(source: &str, function: &str) -> bool {
 
 #[test]
 fn each_function_is_in_the_file_that_the_map_names() {
-    let page = Path::new("docs/architecture.md");
+    check_tables(Path::new("docs/architecture.md"), 40);
+    check_tables(Path::new("CONTRIBUTING.md"), 10);
+}
+
+fn check_tables(page: &Path, min_functions: usize) {
     let text = read(page);
     let tables = text.split(HEADER).skip(1);
     let rows = tables.flat_map(|it| it.lines().skip(2).take_while(|line| line.starts_with('|')));
@@ -46,7 +50,7 @@ fn each_function_is_in_the_file_that_the_map_names() {
             }
         }
     }
-    assert!(checked > 40, "found only {checked} functions");
+    assert!(checked > min_functions, "found only {checked} functions");
     assert_eq!(wrong, [""; 0]);
 }
 
