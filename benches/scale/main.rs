@@ -12,7 +12,6 @@ use lockwright::{Client, Lock};
 use support::server::Server;
 use tokio::time::sleep;
 
-#[path = "scale/cluster.rs"]
 mod cluster;
 
 type Result<T = ()> = anyhow::Result<T>;

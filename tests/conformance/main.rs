@@ -15,17 +15,7 @@ mod runner;
 
 mod admin;
 mod blocked_workers;
-mod cache_bounds;
-mod cache_dead_readers;
-mod cache_deadlocks;
-mod cache_entries;
-mod cache_keys;
-mod cache_loads;
-mod cache_pages;
-mod cache_refresh;
-mod cache_single;
-mod cache_weights;
-mod cache_writers;
+mod cache;
 mod cancellation;
 mod client;
 mod close;

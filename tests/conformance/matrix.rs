@@ -1,8 +1,9 @@
 //! The conformance matrix: every case on every backend.
 //!
-//! To add a case, list it in `direct_cases!`, or in `proxied_cases!` if it puts a proxy in front of
-//! the servers. An unlisted case fails the dead-code lint. If it needs an optional
-//! [`Feature`](crate::runner::Feature), write `case: Feature,` or `case: One + Other,`.
+//! To add a case, list it in `direct_cases!`, in `cache_cases!` if it is in the folder `cache`, or in
+//! `proxied_cases!` if it puts a proxy in front of the servers. An unlisted case fails the dead-code
+//! lint. If it needs an optional [`Feature`](crate::runner::Feature), write `case: Feature,` or
+//! `case: One + Other,`.
 //!
 //! To add a backend, add a `backend!` line with the features that it lacks. A case that needs one
 //! of those still runs there, and must be refused.
@@ -34,9 +35,74 @@ macro_rules! queue_cases {
     };
 }
 
+/// The direct cases in the folder `cache`.
+macro_rules! cache_cases {
+    ($attribute:meta) => {
+        case_tests! {
+            #[$attribute]
+            bounds: [
+                bound_rejects_only_earlier_loads: Caching,
+            ],
+            dead_readers: [
+                lookups_go_on_while_a_write_waits_for_a_dead_reader: Caching,
+                entries_outlast_a_pause_unless_they_are_written: Caching + PerLockLeases,
+                crashed_reader_blocks_writers_for_one_lease: Caching + PerLockLeases,
+            ],
+            deadlocks: [
+                writes_that_look_up_each_others_keys_end: Caching,
+            ],
+            entries: [
+                escaped_reader_is_lost_before_a_writer_starts: Caching,
+                write_invalidates_one_key: Caching,
+                eviction_releases_the_read_lock: Caching,
+                idle_expiry_releases_the_read_lock: Caching,
+                idle_cache_gives_way_to_an_upgrade: Caching + RemoteReentry,
+                live_reader_keeps_its_entries_beyond_one_lease: Caching + PerLockLeases,
+            ],
+            keys: [
+                typed_and_untyped_handles_share_locks: Caching,
+                tuple_keys_are_invalidated_separately: Caching,
+            ],
+            loads: [
+                concurrent_callers_share_one_load: Caching,
+                next_caller_replaces_a_failed_load: Caching,
+            ],
+            pages: [
+                page_loads_only_its_missing_keys: Caching,
+                page_shares_loads_with_single_lookups: Caching,
+                page_holds_nothing_while_it_waits: Caching,
+                clearing_reaches_every_cache_of_that_name: Caching,
+                load_during_a_clearing_finishes_but_is_not_used_again: Caching,
+            ],
+            refresh: [
+                old_hit_returns_at_once_and_reloads: Caching,
+                write_during_a_refresh_waits_and_prevails: Caching,
+            ],
+            single: [
+                value_is_never_stale: Caching,
+                changed_misses_no_write: Caching,
+                changed_compares_with_the_given_value: Caching,
+            ],
+            weights: [
+                weight_limit_holds_after_each_lookup: Caching,
+            ],
+            writers: [
+                live_load_answers_a_waiting_writer: Caching,
+                parked_lookup_blocks_neither_lookups_nor_writers: Caching,
+            ],
+        }
+    };
+}
+
 macro_rules! direct_cases {
     ($attribute:meta) => {
         queue_cases!($attribute);
+        mod cache {
+            use super::RUNNER;
+            use crate::cache as cases;
+
+            cache_cases!($attribute);
+        }
         case_tests! {
             #[$attribute]
             lock: [
@@ -108,11 +174,6 @@ macro_rules! direct_cases {
                 readers_do_not_starve_a_writer,
                 readers_are_batched_between_writers,
             ],
-            cache_single: [
-                value_is_never_stale: Caching,
-                changed_misses_no_write: Caching,
-                changed_compares_with_the_given_value: Caching,
-            ],
             multi_lock: [
                 lock_all_never_deadlocks,
                 lock_all_backs_off_from_a_deadlock,
@@ -155,44 +216,6 @@ macro_rules! direct_cases {
                 blocking_work_outlives_its_caller,
                 work_composes_with_keep_for: KeptHolds,
             ],
-            cache_dead_readers: [
-                lookups_go_on_while_a_write_waits_for_a_dead_reader: Caching,
-                entries_outlast_a_pause_unless_they_are_written: Caching + PerLockLeases,
-                crashed_reader_blocks_writers_for_one_lease: Caching + PerLockLeases,
-            ],
-            cache_deadlocks: [
-                writes_that_look_up_each_others_keys_end: Caching,
-            ],
-            cache_entries: [
-                escaped_reader_is_lost_before_a_writer_starts: Caching,
-                write_invalidates_one_key: Caching,
-                eviction_releases_the_read_lock: Caching,
-                idle_expiry_releases_the_read_lock: Caching,
-                idle_cache_gives_way_to_an_upgrade: Caching + RemoteReentry,
-                live_reader_keeps_its_entries_beyond_one_lease: Caching + PerLockLeases,
-            ],
-            cache_loads: [
-                concurrent_callers_share_one_load: Caching,
-                next_caller_replaces_a_failed_load: Caching,
-            ],
-            cache_keys: [
-                typed_and_untyped_handles_share_locks: Caching,
-                tuple_keys_are_invalidated_separately: Caching,
-            ],
-            cache_refresh: [
-                old_hit_returns_at_once_and_reloads: Caching,
-                write_during_a_refresh_waits_and_prevails: Caching,
-            ],
-            cache_bounds: [
-                bound_rejects_only_earlier_loads: Caching,
-            ],
-            cache_weights: [
-                weight_limit_holds_after_each_lookup: Caching,
-            ],
-            cache_writers: [
-                live_load_answers_a_waiting_writer: Caching,
-                parked_lookup_blocks_neither_lookups_nor_writers: Caching,
-            ],
             close: [
                 write_that_outlasts_close_is_not_revoked,
             ],
@@ -205,13 +228,6 @@ macro_rules! direct_cases {
                 lost_guard_starts_no_work,
                 loss_is_reported_although_another_task_waits,
                 contended_writes_are_exclusive_and_their_tokens_rise,
-            ],
-            cache_pages: [
-                page_loads_only_its_missing_keys: Caching,
-                page_shares_loads_with_single_lookups: Caching,
-                page_holds_nothing_while_it_waits: Caching,
-                clearing_reaches_every_cache_of_that_name: Caching,
-                load_during_a_clearing_finishes_but_is_not_used_again: Caching,
             ],
             election: [
                 observers_follow_the_leader: FencedValues,

@@ -140,6 +140,7 @@ macro_rules! backend {
     (#[$attribute:meta] $name:ident, $setup:expr, runs: [$($cases:ident),+] $(, lacks: [$($feature:ident,)*])?) => {
         mod $name {
             use super::*;
+            use crate as cases;
             use crate::runner::Runner;
 
             static RUNNER: Runner = Runner::new($setup, &[$($(crate::runner::Feature::$feature),*)?]);
@@ -149,7 +150,8 @@ macro_rules! backend {
     };
 }
 
-/// Declares a test for each case, using the enclosing backend's `RUNNER`.
+/// Declares a test for each case, using the enclosing module's `RUNNER`. That module imports the
+/// parent of each `$module` as `cases`.
 macro_rules! case_tests {
     (#[$attribute:meta] $($module:ident: [$($case:ident $(: $need:ident $(+ $more:ident)*)?,)*],)*) => {
         $(mod $module {
@@ -157,7 +159,7 @@ macro_rules! case_tests {
             #[$attribute]
             fn $case() -> crate::Result {
                 let needs = [$(crate::runner::Feature::$need $(, crate::runner::Feature::$more)*)?];
-                super::RUNNER.run(stringify!($case), &needs, |backend| Box::pin(crate::$module::$case(backend)))
+                super::RUNNER.run(stringify!($case), &needs, |backend| Box::pin(super::cases::$module::$case(backend)))
             })*
         })*
     };

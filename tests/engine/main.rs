@@ -6,19 +6,7 @@
 
 use std::time::Duration;
 
-mod cache_bounds;
-mod cache_deadlocks;
-mod cache_entries;
-mod cache_idle;
-mod cache_invalidation;
-mod cache_keys;
-mod cache_loads;
-mod cache_pages;
-mod cache_read_through;
-mod cache_refresh;
-mod cache_tuple_keys;
-mod cache_weights;
-mod cache_writers;
+mod cache;
 mod close;
 mod fail_fast;
 mod fair_lock;

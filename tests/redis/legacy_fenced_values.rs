@@ -1,4 +1,4 @@
-//! Fenced values written by commit 3657dff, as described in `CHANGELOG.md`.
+//! Fenced values in the format from before the first release, which commit 3657dff wrote.
 
 use lockwright::{Client, LockError};
 use support::server::Server;

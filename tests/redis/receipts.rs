@@ -13,8 +13,8 @@ use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::cluster::SlotName;
 use crate::harness::command;
+use crate::topology::cluster::SlotName;
 use crate::{Result, SECOND};
 
 const FINISH: &str = "\r\nfinish\r\n";

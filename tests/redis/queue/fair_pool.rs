@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::harness::{command, connect};
 use crate::{MILLI, Result};
 
-const TEST: &str = "fair_pool::jobs_are_granted_in_queue_order";
+const TEST: &str = "queue::fair_pool::jobs_are_granted_in_queue_order";
 const PERMITS: u32 = 4;
 const RUNNERS: usize = 8;
 const JOBS_PER_RUNNER: usize = 250;
