@@ -1,7 +1,8 @@
 //! The released builds and the current one share locks and data.
 //!
 //! [`rolling_upgrade`] runs two builds side by side. [`stored_data`] opens what a release has left
-//! on the server. Most other files are scenarios that `rolling_upgrade` includes once per release.
+//! on the server. The files in `scenarios` are not modules: `rolling_upgrade` includes each of them
+//! once per release.
 
 #[macro_use(wait_for_waiters)]
 extern crate client_support;
@@ -14,7 +15,7 @@ mod shared_servers;
 
 /// Defines a test for each backend, which passes `run` the URL of an empty server, database or path.
 macro_rules! on_backends {
-    ($($backend:ident),+) => {
+    ($($backend:ident),+ $(,)?) => {
         $(#[tokio::test(flavor = "multi_thread")]
         async fn $backend() -> anyhow::Result<()> {
             on_backends!(@run $backend)

@@ -1,24 +1,37 @@
 //! Runs a scenario as an upgrade and as a rollback.
 
-/// The builds have distinct types, so the scenarios in `$file` are compiled for each direction.
+/// Defines the module `$name` from `scenarios/$name.rs`, which uses `first_build` and `second_build`.
+/// The builds have distinct types, so the file is compiled for each direction. The caller imports
+/// the release as `released`.
 macro_rules! both_directions {
-    ($name:ident, $release:ident, $file:literal) => {
+    // The file has its own tests.
+    ($name:ident, own tests) => {
         mod $name {
-            mod upgrade {
-                use {lockwright as second_build, $release as first_build};
-                include!($file);
-            }
-
-            mod rollback {
-                use {lockwright as first_build, $release as second_build};
-                include!($file);
-            }
+            both_directions!(@include $name);
+        }
+    };
+    // The file has a function `run(url, namespace)`, which becomes a test on each `$backend`.
+    ($name:ident $(on $($backend:ident),+)?) => {
+        mod $name {
+            both_directions!(@include $name);
+            $(on_backends!($($backend),+);)?
 
             /// The released build goes first, so that it is the one that installs any schema.
             pub async fn run(url: &str) -> anyhow::Result<()> {
                 upgrade::run(url, concat!(stringify!($name), "-upgrade")).await?;
                 rollback::run(url, concat!(stringify!($name), "-rollback")).await
             }
+        }
+    };
+    (@include $name:ident) => {
+        pub mod upgrade {
+            use {super::super::released as first_build, lockwright as second_build};
+            include!(concat!("scenarios/", stringify!($name), ".rs"));
+        }
+
+        pub mod rollback {
+            use {super::super::released as second_build, lockwright as first_build};
+            include!(concat!("scenarios/", stringify!($name), ".rs"));
         }
     };
 }

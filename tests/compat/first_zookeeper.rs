@@ -13,21 +13,22 @@ use anyhow::Result;
 use lockwright::Client;
 use support::service::{Service, zookeeper_shell};
 use support::time::with_timeout;
+use v0_1_0_first as released;
 
 use crate::common_data::*;
 
-both_directions!(common, v0_1_0_first, "scenarios.rs");
+both_directions!(basics);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_upgrade() -> Result<()> {
     let server = Service::zookeeper();
-    common::run(&server.url()).await
+    basics::run(&server.url()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_data() -> Result<()> {
     let server = Service::zookeeper();
-    let old = v0_1_0_first::Client::connect(server.url()).await?;
+    let old = released::Client::connect(server.url()).await?;
     store_and_open_common_data!(old, server.url());
     Ok(())
 }
@@ -35,7 +36,7 @@ async fn stored_data() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn recorded_znode_is_what_the_release_writes() -> Result<()> {
     let server = Service::zookeeper();
-    let old = v0_1_0_first::Client::connect(server.url()).await?;
+    let old = released::Client::connect(server.url()).await?;
     old.fenced("stock").set(ZNODE_TOKEN, "11 pairs").await?;
     let output = zookeeper_shell(server.port(), &[format!("get {ZNODE}")]);
     assert!(output.lines().any(|line| line == ZNODE_DATA), "{output}");

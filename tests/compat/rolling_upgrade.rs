@@ -1,450 +1,203 @@
 //! Each released build and the current one share locks and data on every backend.
+//!
+//! The table at the end has a row for each release. A row inherits from the rows above it, and lists
+//! only what its release added:
+//!
+//! | Column | Adds |
+//! |---|---|
+//! | `backends` | A test on each of these backends, which runs the whole `sequence` on one server |
+//! | `sequence` | Scenarios for those tests. Each runs in both directions |
+//! | `tests` | Scenarios with their own backends or servers |
+//! | `not_inherited` | The same, for this release alone, usually because it lacks a later feature |
+//!
+//! A scenario's name is that of its file in `scenarios`.
 
-#[cfg(feature = "older-releases")]
-mod with_0_1_0_first {
-    both_directions!(common, v0_1_0_first, "scenarios.rs");
-    use common::run;
-    on_backends!(redis, redisson, postgres, etcd); // and `first_zookeeper.rs`
-
-    mod many_readers {
-        use v0_1_0_first as released;
-        include!("many_readers.rs");
-    }
-
-    mod long_queue {
-        use v0_1_0_first as released;
-        include!("long_queue.rs");
-    }
+/// Defines the module `$name` from `scenarios/$name.rs`, which uses `released` and `lockwright`. The
+/// file has its own tests, or a function `run(url)` that becomes a test on each `$backend`.
+macro_rules! side_by_side {
+    ($name:ident, own tests) => {
+        mod $name {
+            use super::released;
+            include!(concat!("scenarios/", stringify!($name), ".rs"));
+        }
+    };
+    ($name:ident on $($backend:ident),+) => {
+        mod $name {
+            use super::released;
+            include!(concat!("scenarios/", stringify!($name), ".rs"));
+            on_backends!($($backend),+);
+        }
+    };
 }
 
-#[cfg(feature = "older-releases")]
-mod with_0_1_0 {
-    both_directions!(common, v0_1_0, "scenarios.rs");
-    both_directions!(added, v0_1_0, "scenarios_0_1_0.rs");
-    on_backends!(redis, redisson, postgres, mysql, etcd, zookeeper);
+/// Defines a module for the first row, and passes its columns on to the later rows.
+macro_rules! releases {
+    (inherited: $backends:tt $sequence:tt $tests:tt) => {};
+    (
+        inherited: [$($old_backend:ident)*] [$($old_step:ident)*] {$($old_test:tt)*}
+        $(#[$condition:meta])?
+        $module:ident = $release:ident {
+            $(backends: [$($backend:ident),+],)?
+            $(sequence: [$($step:ident),+],)?
+            $(tests: {$($test:tt)+},)?
+            $(not_inherited: {$($own_test:tt)+},)?
+        }
+        $($later_rows:tt)*
+    ) => {
+        $(#[$condition])?
+        mod $module {
+            use $release as released;
 
-    async fn run(url: &str) -> anyhow::Result<()> {
-        common::run(url).await?;
-        added::run(url).await
-    }
+            on_backends!($($old_backend,)* $($($backend,)+)?);
+            in_sequence!($($old_step)* $($($step)+)?);
+            $($old_test)*
+            $($($test)+)?
+            $($($own_test)+)?
+        }
 
-    mod many_readers {
-        use v0_1_0 as released;
-        include!("many_readers.rs");
-    }
-
-    mod job_runners {
-        use v0_1_0 as released;
-        include!("job_runners.rs");
-        on_backends!(redis, postgres, mysql);
-    }
+        releases! {
+            inherited:
+                [$($old_backend)* $($($backend)+)?]
+                [$($old_step)* $($($step)+)?]
+                {$($old_test)* $($($test)+)?}
+            $($later_rows)*
+        }
+    };
+    ($(#[$condition:meta])? $module:ident = $($rows:tt)+) => {
+        releases! { inherited: [] [] {} $(#[$condition])? $module = $($rows)+ }
+    };
 }
 
-#[cfg(feature = "older-releases")]
-mod with_0_1_1 {
-    both_directions!(common, v0_1_1, "scenarios.rs");
-    both_directions!(added_earlier, v0_1_1, "scenarios_0_1_0.rs");
-    both_directions!(added, v0_1_1, "scenarios_0_1_1.rs");
-    on_backends!(
-        redis,
-        redis_cluster,
-        redisson,
-        redisson_cluster,
-        postgres,
-        mysql,
-        etcd,
-        zookeeper
-    );
-
-    async fn run(url: &str) -> anyhow::Result<()> {
-        common::run(url).await?;
-        added_earlier::run(url).await?;
-        added::run(url).await
-    }
-
-    mod many_readers {
-        use v0_1_1 as released;
-        include!("many_readers.rs");
-    }
-
-    mod volume_leases {
-        both_directions!(caches, v0_1_1, "volume_leases.rs");
-        use caches::run;
-        on_backends!(redis, postgres, mysql);
-    }
-}
-
-#[cfg(feature = "older-releases")]
-mod with_0_1_2 {
-    both_directions!(common, v0_1_2, "scenarios.rs");
-    both_directions!(since_0_1_0, v0_1_2, "scenarios_0_1_0.rs");
-    both_directions!(since_0_1_1, v0_1_2, "scenarios_0_1_1.rs");
-    both_directions!(added, v0_1_2, "scenarios_0_1_2.rs");
-    on_backends!(
-        redis,
-        redis_cluster,
-        redisson,
-        redisson_cluster,
-        postgres,
-        mysql,
-        etcd,
-        zookeeper
-    );
-
-    async fn run(url: &str) -> anyhow::Result<()> {
-        common::run(url).await?;
-        since_0_1_0::run(url).await?;
-        since_0_1_1::run(url).await?;
-        added::run(url).await
-    }
-
-    mod many_readers {
-        use v0_1_2 as released;
-        include!("many_readers.rs");
-    }
-
-    mod volume_leases {
-        both_directions!(caches, v0_1_2, "volume_leases.rs");
-        use caches::run;
-        on_backends!(redis, postgres, mysql);
-    }
-}
-
-#[cfg(feature = "older-releases")]
-mod with_0_1_3 {
-    both_directions!(common, v0_1_3, "scenarios.rs");
-    both_directions!(since_0_1_0, v0_1_3, "scenarios_0_1_0.rs");
-    both_directions!(since_0_1_1, v0_1_3, "scenarios_0_1_1.rs");
-    both_directions!(since_0_1_2, v0_1_3, "scenarios_0_1_2.rs");
-    on_backends!(
-        redis,
-        redis_tls,
-        redis_cluster,
-        redisson,
-        redisson_cluster,
-        postgres,
-        mysql,
-        etcd,
-        zookeeper
-    );
-
-    async fn run(url: &str) -> anyhow::Result<()> {
-        common::run(url).await?;
-        since_0_1_0::run(url).await?;
-        since_0_1_1::run(url).await?;
-        since_0_1_2::run(url).await
-    }
-
-    mod many_readers {
-        use v0_1_3 as released;
-        include!("many_readers.rs");
-    }
-
-    mod volume_leases {
-        both_directions!(caches, v0_1_3, "volume_leases.rs");
-        use caches::run;
-        on_backends!(redis, postgres, mysql);
-    }
-
-    mod signals {
-        both_directions!(caches, v0_1_3, "signals.rs");
-        use caches::run;
-        on_backends!(redis, postgres, mysql, etcd, zookeeper);
-    }
-}
-
-#[cfg(feature = "older-releases")]
-mod with_0_1_4 {
-    both_directions!(common, v0_1_4, "scenarios.rs");
-    both_directions!(since_0_1_0, v0_1_4, "scenarios_0_1_0.rs");
-    both_directions!(since_0_1_1, v0_1_4, "scenarios_0_1_1.rs");
-    both_directions!(since_0_1_2, v0_1_4, "scenarios_0_1_2.rs");
-    both_directions!(added, v0_1_4, "scenarios_0_1_4.rs");
-    on_backends!(
-        redis,
-        redis_tls,
-        redis_cluster,
-        redisson,
-        redisson_cluster,
-        postgres,
-        mysql,
-        etcd,
-        zookeeper
-    );
-
-    async fn run(url: &str) -> anyhow::Result<()> {
-        common::run(url).await?;
-        since_0_1_0::run(url).await?;
-        since_0_1_1::run(url).await?;
-        since_0_1_2::run(url).await?;
-        added::run(url).await
-    }
-
-    mod many_readers {
-        use v0_1_4 as released;
-        include!("many_readers.rs");
-    }
-
-    mod long_queue {
-        use v0_1_4 as released;
-        include!("long_queue.rs");
-    }
-
-    mod volume_leases {
-        both_directions!(caches, v0_1_4, "volume_leases.rs");
-        use caches::run;
-        on_backends!(redis, postgres, mysql);
-    }
-
-    mod signals {
-        both_directions!(caches, v0_1_4, "signals.rs");
-        use caches::run;
-        on_backends!(redis, postgres, mysql, etcd, zookeeper);
-    }
-
-    mod reconnects {
-        both_directions!(caches, v0_1_4, "reconnects.rs");
-        use caches::run;
-        on_backends!(redis, postgres, mysql);
-    }
-}
-
-/// Tests what 0.1.5 has, with that release or a later one.
-macro_rules! features_of_0_1_5 {
-    ($release:ident) => {
-        both_directions!(common, $release, "scenarios.rs");
-        both_directions!(since_0_1_0, $release, "scenarios_0_1_0.rs");
-        both_directions!(since_0_1_1, $release, "scenarios_0_1_1.rs");
-        both_directions!(since_0_1_2, $release, "scenarios_0_1_2.rs");
-        both_directions!(since_0_1_4, $release, "scenarios_0_1_4.rs");
-        both_directions!(since_0_1_5, $release, "scenarios_0_1_5.rs");
-        on_backends!(
-            redis,
-            redis_tls,
-            redis_cluster,
-            redisson,
-            redisson_cluster,
-            postgres,
-            mysql,
-            etcd,
-            zookeeper
-        );
+/// Defines `run(url)`, which runs one scenario after another.
+macro_rules! in_sequence {
+    ($($name:ident)+) => {
+        $(both_directions!($name);)+
 
         async fn run(url: &str) -> anyhow::Result<()> {
-            common::run(url).await?;
-            since_0_1_0::run(url).await?;
-            since_0_1_1::run(url).await?;
-            since_0_1_2::run(url).await?;
-            since_0_1_4::run(url).await?;
-            since_0_1_5::run(url).await
-        }
-
-        mod many_readers {
-            use $release as released;
-            include!("many_readers.rs");
-        }
-
-        mod far_waiters {
-            mod upgrade {
-                use {lockwright as second_build, $release as first_build};
-                include!("far_waiters.rs");
-            }
-
-            mod rollback {
-                use {lockwright as first_build, $release as second_build};
-                include!("far_waiters.rs");
-            }
-        }
-
-        mod volume_leases {
-            both_directions!(caches, $release, "volume_leases.rs");
-            use caches::run;
-            on_backends!(redis, postgres, mysql);
-        }
-
-        mod signals {
-            both_directions!(caches, $release, "signals.rs");
-            use caches::run;
-            on_backends!(redis, postgres, mysql, etcd, zookeeper);
-        }
-
-        mod reconnects {
-            both_directions!(caches, $release, "reconnects.rs");
-            use caches::run;
-            on_backends!(redis, postgres, mysql);
-        }
-
-        mod fail_fast {
-            both_directions!(outages, $release, "fail_fast.rs");
-            use outages::run;
-            on_backends!(redis, postgres, mysql);
-        }
-
-        mod sockets {
-            use super::common::run;
-            on_backends!(postgres_socket, mysql_socket);
+            $($name::run(url).await?;)+
+            Ok(())
         }
     };
 }
 
-/// Tests contending writes, and the option `pipeline`.
-macro_rules! added_in_0_1_6 {
-    ($release:ident) => {
-        mod writes {
-            both_directions!(contention, $release, "writes.rs");
-            use contention::run;
-            on_backends!(
-                redis,
-                redis_cluster,
-                redisson,
-                postgres,
-                mysql,
-                etcd,
-                zookeeper
-            );
-        }
-
-        mod pipeline {
-            on_backends!(postgres);
-
-            async fn run(url: &str) -> anyhow::Result<()> {
-                super::common::run(&format!("{url}?pipeline=false")).await
-            }
-        }
-    };
-}
-
-/// Tests a write under a guard.
-macro_rules! added_in_0_1_7 {
-    ($release:ident) => {
-        mod guards {
-            both_directions!(writes, $release, "scenarios_0_1_7.rs");
-            use writes::run;
-            on_backends!(redis, postgres, mysql);
-        }
-    };
-}
-
-#[cfg(feature = "older-releases")]
-mod with_0_1_5 {
-    features_of_0_1_5!(v0_1_5);
-}
-
-#[cfg(feature = "older-releases")]
-mod with_0_1_6 {
-    features_of_0_1_5!(v0_1_6);
-    added_in_0_1_6!(v0_1_6);
-}
-
-#[cfg(feature = "older-releases")]
-mod with_0_1_7 {
-    features_of_0_1_5!(v0_1_7);
-    added_in_0_1_6!(v0_1_7);
-    added_in_0_1_7!(v0_1_7);
-
-    mod receipts {
-        use v0_1_7 as released;
-        include!("receipts.rs");
-        on_backends!(redis, redis_cluster);
+releases! {
+    #[cfg(feature = "older-releases")]
+    with_0_1_0_first = v0_1_0_first {
+        backends: [redis, redisson, postgres, etcd], // and `first_zookeeper.rs`
+        sequence: [basics],
+        tests: { side_by_side!(many_readers, own tests); },
+        not_inherited: { side_by_side!(long_queue, own tests); },
     }
-}
 
-/// Tests receipts, and that probes raise no false alarm.
-macro_rules! added_in_0_1_8 {
-    ($release:ident) => {
-        mod cycles {
-            use $release as released;
-            include!("cycles.rs");
-            on_backends!(redis, postgres, mysql, etcd, zookeeper);
-        }
-
-        mod lost_replies {
-            both_directions!(receipts, $release, "lost_replies.rs");
-            use receipts::run;
-            on_backends!(redis);
-        }
-    };
-}
-
-#[cfg(feature = "older-releases")]
-mod with_0_1_8 {
-    features_of_0_1_5!(v0_1_8);
-    added_in_0_1_6!(v0_1_8);
-    added_in_0_1_7!(v0_1_8);
-    added_in_0_1_8!(v0_1_8);
-
-    mod fair_queue {
-        use v0_1_8 as released;
-        const BUILDS_THAT_REJOIN: &[Build] = &[Current];
-        include!("fair_queue.rs");
+    #[cfg(feature = "older-releases")]
+    with_0_1_0 = v0_1_0 {
+        backends: [mysql, zookeeper],
+        sequence: [permits_and_transfers],
+        not_inherited: { side_by_side!(job_runners on redis, postgres, mysql); },
     }
-}
 
-/// Tests that waiters rejoin a fair queue, that both builds find one deadlock, and that writers repair
-/// caches after a failover.
-macro_rules! added_in_0_1_9 {
-    ($release:ident) => {
-        mod fair_queue {
-            use $release as released;
-            const BUILDS_THAT_REJOIN: &[Build] = &[Released, Current];
-            include!("fair_queue.rs");
-        }
+    #[cfg(feature = "older-releases")]
+    with_0_1_1 = v0_1_1 {
+        backends: [redis_cluster, redisson_cluster],
+        sequence: [fair_jobs],
+        tests: { both_directions!(volume_leases on redis, postgres, mysql); },
+    }
 
-        mod shared_cycle {
-            use $release as released;
-            include!("shared_cycle.rs");
-            on_backends!(redis, postgres, mysql);
-        }
+    #[cfg(feature = "older-releases")]
+    with_0_1_2 = v0_1_2 {
+        sequence: [skips_and_batches],
+    }
 
-        mod failover_of_a_released_writer {
-            use {lockwright as reading_build, $release as writing_build};
-            include!("failovers.rs");
-        }
+    #[cfg(feature = "older-releases")]
+    with_0_1_3 = v0_1_3 {
+        backends: [redis_tls],
+        tests: { both_directions!(signals on redis, postgres, mysql, etcd, zookeeper); },
+    }
 
-        mod failover_of_a_current_writer {
-            use {lockwright as writing_build, $release as reading_build};
-            include!("failovers.rs");
+    #[cfg(feature = "older-releases")]
+    with_0_1_4 = v0_1_4 {
+        sequence: [guard_call],
+        tests: { both_directions!(reconnects on redis, postgres, mysql); },
+        not_inherited: { side_by_side!(long_queue, own tests); },
+    }
+
+    #[cfg(feature = "older-releases")]
+    with_0_1_5 = v0_1_5 {
+        sequence: [keys_and_refreshes],
+        tests: {
+            both_directions!(far_waiters, own tests);
+            both_directions!(fail_fast on redis, postgres, mysql);
+
+            mod sockets {
+                use super::basics::run;
+                on_backends!(postgres_socket, mysql_socket);
+            }
+        },
+    }
+
+    #[cfg(feature = "older-releases")]
+    with_0_1_6 = v0_1_6 {
+        tests: {
+            both_directions!(writes on redis, redis_cluster, redisson, postgres, mysql, etcd, zookeeper);
+
+            mod pipeline {
+                on_backends!(postgres);
+
+                async fn run(url: &str) -> anyhow::Result<()> {
+                    super::basics::run(&format!("{url}?pipeline=false")).await
+                }
+            }
+        },
+    }
+
+    #[cfg(feature = "older-releases")]
+    with_0_1_7 = v0_1_7 {
+        tests: { both_directions!(guard_to_completion on redis, postgres, mysql); },
+        not_inherited: { side_by_side!(receipts on redis, redis_cluster); },
+    }
+
+    #[cfg(feature = "older-releases")]
+    with_0_1_8 = v0_1_8 {
+        tests: {
+            side_by_side!(cycles on redis, postgres, mysql, etcd, zookeeper);
+            both_directions!(lost_replies on redis);
+        },
+        not_inherited: {
+            mod fair_queue {
+                use super::released;
+                const BUILDS_THAT_REJOIN: &[Build] = &[Current];
+                include!("scenarios/fair_queue.rs");
+            }
+        },
+    }
+
+    #[cfg(feature = "older-releases")]
+    with_0_1_9 = v0_1_9 {
+        tests: {
+            side_by_side!(shared_cycle on redis, postgres, mysql);
+            both_directions!(failovers, own tests);
 
             #[tokio::test]
-            async fn proxy() -> anyhow::Result<()> {
-                run(Route::Proxy).await
+            async fn failover_of_a_current_writer_behind_a_proxy() -> anyhow::Result<()> {
+                failovers::rollback::run(support::failover::Route::Proxy).await
             }
-        }
-    };
-}
 
-#[cfg(feature = "older-releases")]
-mod with_0_1_9 {
-    features_of_0_1_5!(v0_1_9);
-    added_in_0_1_6!(v0_1_9);
-    added_in_0_1_7!(v0_1_9);
-    added_in_0_1_8!(v0_1_9);
-    added_in_0_1_9!(v0_1_9);
-}
-
-mod with_0_1_10 {
-    features_of_0_1_5!(v0_1_10);
-    added_in_0_1_6!(v0_1_10);
-    added_in_0_1_7!(v0_1_10);
-    added_in_0_1_8!(v0_1_10);
-    added_in_0_1_9!(v0_1_10);
-
-    mod invalidation {
-        both_directions!(caches, v0_1_10, "scenarios_0_1_10.rs");
-        use caches::run;
-        on_backends!(
-            redis,
-            redis_tls,
-            redis_cluster,
-            postgres,
-            mysql,
-            etcd,
-            zookeeper
-        );
+            mod fair_queue {
+                use super::released;
+                const BUILDS_THAT_REJOIN: &[Build] = &[Released, Current];
+                include!("scenarios/fair_queue.rs");
+            }
+        },
     }
 
-    #[tokio::test]
-    async fn failover_of_a_released_writer_behind_a_proxy() -> anyhow::Result<()> {
-        failover_of_a_released_writer::run(support::failover::Route::Proxy).await
+    with_0_1_10 = v0_1_10 {
+        tests: {
+            both_directions!(invalidation on redis, redis_tls, redis_cluster, postgres, mysql, etcd, zookeeper);
+
+            #[tokio::test]
+            async fn failover_of_a_released_writer_behind_a_proxy() -> anyhow::Result<()> {
+                failovers::upgrade::run(support::failover::Route::Proxy).await
+            }
+        },
     }
 }

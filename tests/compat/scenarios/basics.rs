@@ -1,4 +1,5 @@
-// What every release supports. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// What every release supports: exclusion, handoffs, tokens, permits, fenced and cached values, kept
+// holds and owners. Included by `rolling_upgrade.rs`, which defines `first_build` and
 // `second_build`.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};

@@ -1,12 +1,12 @@
-// One build writes on a deposed primary, while the other caches on the new one. Included by
-// `rolling_upgrade.rs`, which defines `writing_build` and `reading_build`.
+// The first build writes on a deposed primary, while the second caches on the new one. Included by
+// `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use support::failover::{Failover, Route};
 use support::time::eventually;
 
 pub async fn run(route: Route) -> anyhow::Result<()> {
     let mut servers = Failover::start(route).await;
-    let writer = writing_build::Client::connect(servers.url()).await?;
+    let writer = first_build::Client::connect(servers.url()).await?;
     let keys = Vec::from_iter((0..20).map(|key| key.to_string()));
     let write_all = async |name| {
         for key in &keys {
@@ -16,7 +16,7 @@ pub async fn run(route: Route) -> anyhow::Result<()> {
     };
     write_all("rows").await?;
 
-    let reader = reading_build::Client::connect(servers.promote().await).await?;
+    let reader = second_build::Client::connect(servers.promote().await).await?;
     reader.inspect("*").await?; // connects to every shard
     let values = reader.cache("rows", keys.len());
     for key in &keys {

@@ -1,5 +1,5 @@
-// What 0.1.1 added, except for volume leases. Included by `rolling_upgrade.rs`, which defines
-// `first_build` and `second_build`.
+// What job runners rely on: fair order, labels, slots and pauses. Included by `rolling_upgrade.rs`,
+// which defines `first_build` and `second_build`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
-// What 0.1.4 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
-// `second_build`.
+// A job under a guard that is already acquired. Included by `rolling_upgrade.rs`, which defines
+// `first_build` and `second_build`.
 
 use anyhow::Result;
 use support::time::with_timeout;

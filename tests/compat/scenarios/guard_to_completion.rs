@@ -1,5 +1,5 @@
-// What 0.1.7 added: a write under a guard that is already acquired. Included by `rolling_upgrade.rs`,
-// which defines `first_build` and `second_build`.
+// A write under a guard that is already acquired. Included by `rolling_upgrade.rs`, which defines
+// `first_build` and `second_build`.
 
 use anyhow::{Result, ensure};
 use support::time::with_timeout;

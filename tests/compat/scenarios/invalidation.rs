@@ -1,5 +1,5 @@
-// What 0.1.10 added to caches. Included by `rolling_upgrade.rs`, which defines `first_build` and
-// `second_build`.
+// Tuple keys, `invalidate_everywhere`, the write lock of a single value, and idle expiry. Included
+// by `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use std::future::ready;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-// What 0.1.5 added to caches. Included by `rolling_upgrade.rs`, which defines `first_build` and
-// `second_build`.
+// Caches with typed keys, and values that are reloaded in the background. Included by
+// `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use std::future::ready;
 use std::time::Duration;

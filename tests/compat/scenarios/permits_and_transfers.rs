@@ -1,4 +1,5 @@
-// What 0.1.0 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// Resized semaphores, partial releases, downgrades and detached holds, and also elections, keyed
+// caches and deleted values. Included by `rolling_upgrade.rs`, which defines `first_build` and
 // `second_build`.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
-// What 0.1.2 added. Included by `rolling_upgrade.rs`, which defines `first_build` and
-// `second_build`.
+// Jobs that are skipped because they are running or have run, and lookups of many keys. Included by
+// `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use std::future::ready;
 use std::time::Duration;
