@@ -1,67 +1,25 @@
-//! Connecting, errors, inspection and shutdown.
+//! Connecting, outages, inspection and shutdown.
 
 #![allow(
     clippy::type_complexity,
     reason = "the types are spelled out to pin them"
 )]
 
+use futures_util::FutureExt;
+use lockwright::LossReason;
+
 use super::*;
 
-pub async fn errors(_: &Target, a: &Client, _: &Client) -> TestResult {
-    let message = || String::from("detail");
-    for error in [
-        ConnectError::Invalid(message()),
-        ConnectError::Unavailable(message()),
-        ConnectError::Refused(message()),
-    ] {
-        let (ConnectError::Invalid(text)
-        | ConnectError::Unavailable(text)
-        | ConnectError::Refused(text)) = &error
-        else {
-            unreachable!()
-        };
-        assert!(error.to_string().contains(String::as_str(text)));
-        assert_eq!(error.clone(), error);
-    }
-    use LockError::{Closed, Deadlock, Refused, Unavailable};
-    for error in [
-        Unavailable(message()),
-        Refused(message()),
-        Deadlock,
-        LockError::Lost,
-        Closed,
-    ] {
-        match &error {
-            Unavailable(text) | Refused(text) => {
-                assert!(error.to_string().contains(String::as_str(text)))
-            }
-            Deadlock | LockError::Lost | Closed => assert!(!error.to_string().is_empty()),
-            _ => unreachable!(),
-        }
-        assert_eq!(error.clone(), error);
-    }
-    assert_eq!(LockError::from(Lost), LockError::Lost);
-    assert!(!Lost.to_string().is_empty());
-    for connect in [
-        Client::connect("nonsense://"),
-        Client::connect("memory://?lease=soon"),
-        Client::connect("memory://").lease(Duration::ZERO),
-    ] {
-        assert!(matches!(connect.await, Err(ConnectError::Invalid(_))));
-    }
-    for lock in [
-        a.lock(""),
-        a.lock_all([""; 0]),
-        a.lock_any([""; 0]),
-        a.semaphore("e", 0),
-        a.lock("e").weight(2),
-    ] {
-        assert!(matches!(lock.await, Err(Refused(_))));
-    }
+pub async fn check(target: &Target, a: &Client, b: &Client) -> TestResult {
+    step(settings(target, a, b)).await?;
+    step(lazy_client(target)).await?;
+    step(inspection(target, a, b)).await?;
+    step(hidden(a)).await?;
+    step(closing(a, b)).await?;
     Ok(())
 }
 
-pub async fn settings(target: &Target, a: &Client, _: &Client) -> TestResult {
+async fn settings(target: &Target, a: &Client, _: &Client) -> TestResult {
     // In memory, so that the password does not replace the target's.
     let url = "memory://?lease=2m&unavailable_after=500ms&namespace=n&name=from-url&replicas=0";
     let client = Client::connect(url).password(|| "hunter2".to_owned()).replicas(1).await?;
@@ -108,7 +66,20 @@ pub async fn settings(target: &Target, a: &Client, _: &Client) -> TestResult {
     Ok(())
 }
 
-pub async fn inspection(target: &Target, a: &Client, b: &Client) -> TestResult {
+async fn lazy_client(target: &Target) -> TestResult {
+    let client = target.connect("lazy").lazy()?;
+    client.lock("lazy").await?.unlock().await?;
+    match client.faults() {
+        Ok(_) => assert!(target.is(&["memory"])),
+        Err(error) => assert!(!target.is(&["memory"]) && matches!(error, LockError::Refused(_))),
+    }
+    client.close().await;
+    let invalid = Client::connect("nonsense://").lazy();
+    assert!(matches!(invalid, Err(ConnectError::Invalid(_))));
+    Ok(())
+}
+
+async fn inspection(target: &Target, a: &Client, b: &Client) -> TestResult {
     assert_eq!(a.inspect("i").await?, []);
     let guard = a.fair_lock("i").await?;
     let waiter = tokio::spawn(b.fair_lock("i").lock());
@@ -186,7 +157,7 @@ pub async fn inspection(target: &Target, a: &Client, b: &Client) -> TestResult {
 }
 
 /// These items are hidden from the docs, but public.
-pub async fn hidden(_: &Target, a: &Client, _: &Client) -> TestResult {
+async fn hidden(a: &Client) -> TestResult {
     let info: Result<Vec<(String, Result<String, LockError>)>, LockError> = a.info().await;
     assert!(matches!(info, Ok(_) | Err(LockError::Refused(_))));
     let observed: Result<(), ConnectError> =
@@ -195,7 +166,7 @@ pub async fn hidden(_: &Target, a: &Client, _: &Client) -> TestResult {
     Ok(())
 }
 
-pub async fn closing(_: &Target, a: &Client, b: &Client) -> TestResult {
+async fn closing(a: &Client, b: &Client) -> TestResult {
     let guard = a.lock("c").await?;
     send::<()>(a.clone().close()).await;
     assert!(!guard.is_held());
@@ -204,4 +175,52 @@ pub async fn closing(_: &Target, a: &Client, b: &Client) -> TestResult {
     a.close().await; // twice
     b.close().await;
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn faults_simulate_outages_and_losses() -> TestResult {
+    let client = Client::connect("memory://").await?;
+    let (faults, lock) = (client.faults()?, client.lock("a"));
+    faults.start_outage();
+    assert!(matches!(lock.lock().await, Err(LockError::Unavailable(_))));
+    faults.end_outage();
+
+    assert!(!faults.lose_lock("a"));
+    let work = lock.call(|_| {
+        assert!(faults.lose_lock("a"));
+        pending::<Result<(), LockError>>()
+    });
+    let error = work.await.expect_err("the lock was lost");
+    assert!(!error.is_retryable());
+    let LockError::Interrupted { lock, reason, .. } = error else {
+        panic!("{error:?}")
+    };
+    assert_eq!((&*lock, reason), ("a", LossReason::Forgotten));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn fail_fast_does_not_wait_out_an_outage() -> TestResult {
+    let (client, other) = (connect("fail-fast").await?, connect("fail-fast").await?);
+    let (lock, faults) = (client.lock("a").fail_fast(), client.faults()?);
+    let (guard, _busy) = (lock.lock().await?, other.lock("b").await?);
+    let waiter = tokio::spawn(client.lock("b").fail_fast().lock());
+    snapshot_with_waiters(&other, "b", 1).await?;
+
+    faults.start_outage();
+    let waited = timeout(SHORT, waiter).await??;
+    assert!(
+        matches!(waited, Err(LockError::Unavailable(_))),
+        "{waited:?}"
+    );
+    timeout(SHORT, guard.unlock()).await??;
+    let refused = lock.lock().now_or_never();
+    assert!(
+        matches!(refused, Some(Err(LockError::Unavailable(_)))),
+        "{refused:?}"
+    );
+
+    faults.end_outage();
+    timeout(LONG, other.lock("a").lock()).await??.unlock().await?;
+    Ok(lock.await?.unlock().await?)
 }

@@ -1,8 +1,64 @@
-//! Errors and serialized forms.
+//! The variants of errors, their conversions, and which of them are retryable.
 
-use lockwright::{Config, Detached, LossReason, WithError};
+use std::io::{self, ErrorKind};
 
-use crate::*;
+use lockwright::{LoadError, LossReason, WithError};
+
+use super::*;
+
+pub async fn check(a: &Client) -> TestResult {
+    let message = || String::from("detail");
+    for error in [
+        ConnectError::Invalid(message()),
+        ConnectError::Unavailable(message()),
+        ConnectError::Refused(message()),
+    ] {
+        let (ConnectError::Invalid(text)
+        | ConnectError::Unavailable(text)
+        | ConnectError::Refused(text)) = &error
+        else {
+            unreachable!()
+        };
+        assert!(error.to_string().contains(String::as_str(text)));
+        assert_eq!(error.clone(), error);
+    }
+    use LockError::{Closed, Deadlock, Refused, Unavailable};
+    for error in [
+        Unavailable(message()),
+        Refused(message()),
+        Deadlock,
+        LockError::Lost,
+        Closed,
+    ] {
+        match &error {
+            Unavailable(text) | Refused(text) => {
+                assert!(error.to_string().contains(String::as_str(text)))
+            }
+            Deadlock | LockError::Lost | Closed => assert!(!error.to_string().is_empty()),
+            _ => unreachable!(),
+        }
+        assert_eq!(error.clone(), error);
+    }
+    assert_eq!(LockError::from(Lost), LockError::Lost);
+    assert!(!Lost.to_string().is_empty());
+    for connect in [
+        Client::connect("nonsense://"),
+        Client::connect("memory://?lease=soon"),
+        Client::connect("memory://").lease(Duration::ZERO),
+    ] {
+        assert!(matches!(connect.await, Err(ConnectError::Invalid(_))));
+    }
+    for lock in [
+        a.lock(""),
+        a.lock_all([""; 0]),
+        a.lock_any([""; 0]),
+        a.semaphore("e", 0),
+        a.lock("e").weight(2),
+    ] {
+        assert!(matches!(lock.await, Err(Refused(_))));
+    }
+    Ok(())
+}
 
 #[test]
 fn errors_keep_their_variants_and_conversions() {
@@ -46,52 +102,48 @@ fn errors_keep_their_variants_and_conversions() {
     assert!(!ConnectError::Refused(String::new()).is_retryable());
 }
 
-#[tokio::test]
-async fn config_keeps_its_keys() -> TestResult {
-    let stored = json!({
-        "url": "memory://?name=from-url", "lease": "2m", "unavailable_after": "500ms",
-        "namespace": "shop", "name": "web", "replicas": 0, "keep_free": true,
-    });
-    let config: Config = serde_json::from_value(stored.clone())?;
-    assert_has_fields(&serde_json::to_value(&config)?, &stored);
-    assert_eq!(config.lease, Some(Duration::from_secs(120)));
-    assert!(!format!("{config:?}").contains("memory://"));
-    let client = config.connect().await?;
-    let _guard = client.lock("a").await?;
-    let seen = client.inspect("a").await?.remove(0);
-    assert!(seen.holders[0].client.starts_with("web"));
-
-    let parse = serde_json::from_value::<Config>;
-    assert_eq!(parse(json!({ "url": "x" }))?, Config::new("x"));
-    assert!(parse(json!({ "url": "x", "leese": "1s" })).is_err());
-    Ok(())
+#[test]
+fn load_error_keeps_its_variants() {
+    let failed = LoadError::Load(Arc::new("the database is down"));
+    assert_eq!(failed.to_string(), "the database is down");
+    assert_eq!(failed.clone(), failed);
+    let locked = LoadError::<&str>::from(LockError::Closed);
+    assert_eq!(locked, LoadError::Lock(LockError::Closed));
+    assert_eq!(locked.to_string(), LockError::Closed.to_string());
 }
 
-/// A handle may wait in a job queue during an upgrade. `tests/compat` resumes live ones.
-#[tokio::test]
-async fn stored_handles_keep_their_keys() -> TestResult {
-    let client = Client::connect("memory://").await?;
-    for (kind, permits) in [
-        (json!("exclusive"), 1_000_000_000),
-        (json!("fair"), 1_000_000_000),
-        (json!("write"), 1_000_000_000),
-        (json!("read"), 1),
-        (json!({ "semaphore": { "limit": 5 } }), 3),
-    ] {
-        for lease_ms in [None, Some(45_000)] {
-            let hold = json!({ "name": "a", "ticket": "web/kept:1" });
-            let mut stored = json!({
-                "kind": kind, "permits": permits, "lease_ms": lease_ms, "token": 64, "holds": [hold],
-            });
-            let handle: Detached = serde_json::from_value(stored.clone())?;
-            assert_eq!(client.resume(&handle).await.err(), Some(LockError::Lost));
-            assert!(!format!("{handle:?}").contains("kept"));
+#[test]
+fn only_lock_errors_of_a_lookup_are_retryable() {
+    let is_retryable = |error: LockError| LoadError::<String>::from(error).is_retryable();
+    assert!(is_retryable(LockError::Lost) && !is_retryable(LockError::Closed));
+    assert!(!LoadError::Load(Arc::new("down")).is_retryable());
+}
 
-            let written = serde_json::to_value(&handle)?;
-            assert_has_fields(&written["holds"][0], &hold);
-            stored.as_object_mut().expect("an object").remove("holds");
-            assert_has_fields(&written, &stored);
-        }
+#[tokio::test(start_paused = true)]
+async fn lock_errors_keep_their_io_kinds() -> TestResult {
+    let client = connect("io").await?;
+    let (lock, faults) = (client.lock("a"), client.faults()?);
+    let interrupted = lock.call(async |_| Ok::<_, LockError>(faults.lose_lock("a"))).await;
+    let _guard = lock.lock().await?;
+    let timed_out = lock.timeout(SHORT).await;
+    for (error, kind) in [
+        (
+            LockError::Unavailable("down".into()),
+            ErrorKind::NotConnected,
+        ),
+        (timed_out.unwrap_err(), ErrorKind::TimedOut),
+        (
+            LockError::Refused("invalid".into()),
+            ErrorKind::InvalidInput,
+        ),
+        (LockError::Deadlock, ErrorKind::Deadlock),
+        (LockError::Lost, ErrorKind::Other),
+        (interrupted.unwrap_err(), ErrorKind::Other),
+        (LockError::Closed, ErrorKind::Other),
+    ] {
+        let converted = io::Error::from(error.clone());
+        assert_eq!(converted.kind(), kind, "{error}");
+        assert_eq!(converted.downcast::<LockError>()?, error);
     }
     Ok(())
 }

@@ -1,6 +1,9 @@
-//! The Cargo features of the released builds.
+//! The Cargo features of the released builds, and the versions of `metrics` that they admit.
 
 const MANIFEST: &str = include_str!("../../Cargo.toml");
+
+const RELEASED_FEATURES: &str = "any-tls cli clokwerk driver etcd fred metrics mysql network postgres \
+    prometheus redis tls tls-aws-lc-rs zookeeper";
 
 /// Returns what `feature` enables, as the manifest spells it.
 fn definition(feature: &str) -> Option<&'static str> {
@@ -12,11 +15,16 @@ fn definition(feature: &str) -> Option<&'static str> {
 
 #[test]
 fn released_features_exist() {
-    let v0_1_0_first = "redis fred driver tls postgres metrics prometheus etcd zookeeper cli";
-    let v0_1_0 = "mysql network";
-    let v0_1_1 = "tls-aws-lc-rs any-tls clokwerk";
-    for feature in [v0_1_0_first, v0_1_0, v0_1_1].join(" ").split(' ') {
+    for feature in RELEASED_FEATURES.split(' ') {
         assert!(definition(feature).is_some(), "{feature} was removed");
     }
     assert_eq!(definition("unknown"), None);
+}
+
+/// An application sees the metrics only if its exporter uses the same series of that crate.
+#[test]
+fn manifest_admits_metrics_0_24_and_0_25() {
+    let (_, rest) = MANIFEST.split_once("\nmetrics = { version = \">=0.24, <0.").expect("a range");
+    let (first_excluded, _) = rest.split_once('"').expect("the end of the range");
+    assert!(first_excluded.parse::<u32>().expect("a minor version") > 25);
 }

@@ -1,40 +1,26 @@
 //! Pins the released API: signatures, trait implementations, error variants, JSON keys and
-//! behaviour, but not message wording. A change that needs an edit here is breaking.
+//! behaviour, but not message wording. A release adds its checks to the module of their subject. A
+//! change that needs an existing check to be edited is breaking.
 //!
-//! A module that is named after a version covers what that release added. The others cover the first
-//! build of 0.1.0. `scripts/tools/extract-release` has the commit of each release.
+//! A module's `check` runs on every backend, from [`check_released_api`]. `cli_support` is not
+//! covered, because it is exempt from semantic versioning.
 
-/// Checks at compile time that each type satisfies the bounds.
-macro_rules! implements {
-    ([$($ty:ty),+]: $($bound:tt)+) => {{
-        fn check<T: $($bound)+>() {}
-        $(check::<$ty>();)+
-    }};
-}
-
-mod bounds;
+mod caches;
+mod calls;
+#[cfg(feature = "cli")]
+mod cli;
 mod client;
+mod config;
+mod errors;
 mod features;
 mod primitives;
 mod signatures;
 mod spawned;
-mod v0_1_0;
-mod v0_1_1;
-mod v0_1_10;
-mod v0_1_2;
-mod v0_1_3;
-mod v0_1_4;
-mod v0_1_5;
-#[cfg(feature = "postgres")]
-mod v0_1_6;
-mod v0_1_7;
-#[cfg(feature = "driver")]
-mod v0_1_8;
-#[cfg(feature = "driver")]
-mod v0_1_9;
+mod telemetry;
+mod urls;
 mod value_types;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::future::{pending, ready};
 use std::pin::Pin;
@@ -70,6 +56,20 @@ fn assert_has_fields(actual: &serde_json::Value, expected: &serde_json::Value) {
     for (key, value) in expected.as_object().expect("an object") {
         assert_eq!(actual.get(key), Some(value), "{key}");
     }
+}
+
+/// Connects to the in-memory backend of that name. Each test uses a name of its own.
+async fn connect(backend: &str) -> TestResult<Client> {
+    Ok(Client::connect(format!("memory://public-api-{backend}")).await?)
+}
+
+/// The same, for a client with a name.
+async fn connect_as(backend: &str, name: &str) -> TestResult<Client> {
+    Ok(Client::connect(format!("memory://public-api-{backend}")).name(name).await?)
+}
+
+fn load(value: u8) -> impl Future<Output = Result<u8, LockError>> {
+    ready(Ok(value))
 }
 
 struct Target {
@@ -115,22 +115,12 @@ fn check_released_api(url: String) -> TestResult {
     let steps = async {
         let a = target.connect("alice").await?;
         let b = target.connect("bob").await?;
-        step(client::errors(&target, &a, &b)).await?;
-        step(client::settings(&target, &a, &b)).await?;
-        step(primitives::locks(&target, &a, &b)).await?;
-        step(primitives::fair(&target, &a, &b)).await?;
-        step(primitives::multi_locks_and_semaphores(&target, &a, &b)).await?;
-        step(primitives::readers(&target, &a, &b)).await?;
-        step(primitives::owners(&target, &a, &b)).await?;
-        step(primitives::fenced(&target, &a, &b)).await?;
-        v0_1_0::check(&target, &a, &b).await?;
-        v0_1_1::check(&target, &a, &b).await?;
-        v0_1_2::check(&target, &a, &b).await?;
-        step(v0_1_4::guard_call(&a, &b)).await?;
-        step(v0_1_7::guard_call_to_completion(&a, &b)).await?;
-        step(client::inspection(&target, &a, &b)).await?;
-        step(client::hidden(&target, &a, &b)).await?;
-        step(client::closing(&target, &a, &b)).await
+        step(errors::check(&a)).await?;
+        primitives::check(&target, &a, &b).await?;
+        calls::check(&target, &a, &b).await?;
+        caches::check(&target, &a, &b).await?;
+        // This comes last, because it closes the clients.
+        client::check(&target, &a, &b).await
     };
     tokio::runtime::Runtime::new()?.block_on(steps)?;
 

@@ -20,6 +20,84 @@ async fn warning_with(parts: &[&str]) {
     with_timeout_after(&format!("a warning with {parts:?}"), 3 * LEASE, logged).await;
 }
 
+async fn take_over(backend: &str) -> TestResult {
+    let crashed = connect_as(backend, "crashed").await?;
+    let _guard = crashed.lock("jobs").await?;
+    crashed.faults()?.start_outage();
+    connect_as(backend, "survivor").await?.lock("jobs").call(async |_| Ok(())).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn takeover_keeps_its_log_fields() -> TestResult {
+    let _collecting = logs::collect();
+    take_over("logged").await?;
+    let parts = [
+        "WARN lockwright::telemetry:",
+        r#" lock="jobs""#,
+        r#" holder="crashed-"#,
+    ];
+    let lines = logs::thread_lines();
+    assert!(
+        lines.iter().any(|line| parts.iter().all(|it| line.contains(it))),
+        "{lines:?}"
+    );
+    Ok(())
+}
+
+#[cfg(feature = "prometheus")]
+#[tokio::test(start_paused = true)]
+async fn takeover_keeps_its_metric() -> TestResult {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    take_over("counted").await?;
+    let text = recorder.handle().render();
+    assert!(text.contains("lockwright_takeovers_total 1\n"), "{text}");
+    Ok(())
+}
+
+#[cfg(feature = "driver")]
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn deadlock_is_logged_under_an_acl_that_lists_names() -> TestResult {
+    use support::{server::Server, time::eventually};
+    use tokio::sync::Barrier;
+
+    let (server, _collecting) = (Server::start(), logs::collect());
+    let acl = "ACL SETUSER default resetkeys ~lockwright:{app* ~lockwright:{lockwright:probe:*";
+    server.connection().ok(&Vec::from_iter(acl.split(' ')));
+    let both_hold = Arc::new(Barrier::new(2));
+    for (outer, inner) in [("app-x", "app-y"), ("app-y", "app-x")] {
+        let client = Client::connect(server.url()).name("app").await?;
+        let (inner, both_hold) = (client.lock(inner), both_hold.clone());
+        tokio::spawn(client.lock(outer).call(move |_| async move {
+            both_hold.wait().await;
+            inner.call(|_| ready(Ok::<_, LockError>(()))).await
+        }));
+    }
+    let parts = ["possible deadlock", r#"lock="app-"#, r#"held="app-"#];
+    let is_warning = |line: &String| parts.iter().all(|part| line.contains(part));
+    eventually("the warning", || {
+        logs::thread_lines().iter().any(is_warning)
+    })
+    .await;
+    Ok(())
+}
+
+#[cfg(feature = "prometheus")]
+#[tokio::test(start_paused = true)]
+async fn value_that_is_too_old_counts_as_removed_once_it_is_replaced() -> TestResult {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    let cache = connect("replaced").await?.cache::<u8>("prices", 1).max_age(SHORT);
+    cache.get("ink", load(1)).await?;
+    sleep(2 * SHORT).await;
+    cache.get("ink", load(2)).await?;
+    let text = recorder.handle().render();
+    let series = r#"lockwright_cache_invalidations_total{cache="prices",reason="max_age"} 1"#;
+    assert!(text.lines().any(|line| line == series), "{text}");
+    Ok(())
+}
+
 /// Starts one refresh with each outcome.
 async fn refresh(backend: &str) -> TestResult {
     let cache = connect(backend).await?.cache::<u8>("prices", 8).refresh_after(LONG);

@@ -1,66 +1,49 @@
-//! Compile-time checks of signatures, trait implementations and `#[must_use]`.
+//! Compile-time checks of signatures, trait implementations and `#[must_use]`. Each has the weakest
+//! bounds that callers can rely on.
 #![deny(unfulfilled_lint_expectations)]
+#![allow(dead_code, reason = "these functions only have to compile")]
 
-use std::error::Error;
-use std::fmt::{Debug, Display};
-use std::hash::Hash;
-use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::time::Duration;
-
-use lockwright::{
-    Cached, Client, Connect, ConnectError, Fenced, Guard, Lock, LockError, LockInfo, Lost, Owner,
-    RwLock, TicketInfo, block_on,
-};
-
-use crate::Boxed;
-
-fn _traits_and_signatures() {
-    struct Bare;
-    implements!([Client, Connect, Lock, RwLock, Guard, Cached<Bare>, Fenced]: Send + Sync + Unpin + 'static);
-    implements!([Client, Lock, RwLock, Cached<Bare>, Fenced]: Clone + Debug);
-    implements!([Guard]: Debug);
-    implements!([Owner, LockInfo, TicketInfo, ConnectError, LockError, Lost]:
-        Clone + Debug + PartialEq + Eq + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + 'static);
-    implements!([ConnectError, LockError, Lost]: Error + Display);
-    implements!([Lost]: Copy);
-    implements!([LockError]: From<Lost>);
-    implements!([Owner]: Hash + Display + From<String> + for<'a> From<&'a str>);
-    implements!([String]: From<Owner>);
-    implements!([Connect]: IntoFuture<Output = Result<Client, ConnectError>, IntoFuture = Boxed<Result<Client, ConnectError>>>);
-    implements!([Lock]: IntoFuture<Output = Result<Guard, LockError>, IntoFuture = Boxed<Result<Guard, LockError>>>);
-
-    let _: fn(String) -> Connect = Client::connect;
-    let _: [fn(Connect, Duration) -> Connect; 2] = [Connect::lease, Connect::unavailable_after];
-    let _: [fn(Connect, String) -> Connect; 2] = [Connect::namespace, Connect::name];
-    let _: fn(Connect, fn() -> String) -> Connect = Connect::password;
-    let _: fn(Connect, u8) -> Connect = Connect::replicas;
-    let _: fn(Connect) -> Connect = Connect::keep_free;
-    let _: [fn(&Client, String) -> Lock; 2] = [Client::lock, Client::fair_lock];
-    let _: [fn(&Client, Vec<String>) -> Lock; 2] = [Client::lock_all, Client::lock_any];
-    let _: fn(&Client, String, u32) -> Lock = Client::semaphore;
-    let _: fn(&Client, String) -> RwLock = Client::rw_lock;
-    let _: fn(&Client, String) -> Fenced = Client::fenced;
-    let _: fn(Lock, u32) -> Lock = Lock::weight;
-    let _: fn(Lock, Duration) -> Lock = Lock::max_hold;
-    let _: fn(Lock, fn(u64)) -> Lock = Lock::on_wait;
-    let _: [fn(&RwLock) -> Lock; 2] = [RwLock::read, RwLock::write];
-    let _: fn(&RwLock) -> Cached<Bare> = RwLock::cached::<Bare>;
-    let _: fn(&Guard) -> bool = Guard::is_held;
-    let _: fn(&Guard) -> Duration = Guard::remaining;
-    let _: fn(&Guard) -> i64 = Guard::token;
-    let _: fn(&Guard) -> &str = Guard::name;
-    let _: fn(&Guard) -> Result<String, LockError> = Guard::fence;
-    let _: fn() -> Owner = Owner::new;
-    let _: fn() -> Option<Owner> = Owner::current;
-    let _: fn(Lock) -> Result<Guard, LockError> = block_on::<Lock>;
+/// Checks at compile time that each type satisfies the bounds.
+macro_rules! implements {
+    ([$($ty:ty),+]: $($bound:tt)+) => {{
+        fn check<T: $($bound)+>() {}
+        $(check::<$ty>();)+
+    }};
 }
 
-/// Never called: these three stay `#[must_use]`.
-fn _must_use(connect: fn() -> Connect, lock: fn() -> Lock, guard: fn() -> Guard) {
-    #[expect(unused_must_use)]
-    connect();
-    #[expect(unused_must_use)]
-    lock();
-    #[expect(unused_must_use)]
-    guard();
+mod bounds;
+mod caches;
+mod calls;
+mod client;
+mod errors;
+mod primitives;
+
+use std::error::Error;
+use std::fmt::{self, Debug, Display};
+use std::future::{Ready, ready};
+use std::hash::Hash;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use lockwright::*;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::bounds::*;
+use crate::{Boxed, owned, send};
+
+/// The traits that types of several subjects share.
+fn _traits() {
+    implements!([Client, Connect, Lock, RwLock, Guard, Cached<Bare>, Fenced]: Send + Sync + Unpin + 'static);
+    implements!([Client, Lock, RwLock, Cached<Bare>, Fenced]: Clone + Debug);
+    implements!([Owner, LockInfo, TicketInfo, ConnectError, LockError, Lost]:
+        Clone + Debug + PartialEq + Eq + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + 'static);
+    implements!([Cache<Bare>, Election, Held]: Clone + Debug + Send + Sync + Unpin + 'static);
+    implements!([Config, Detached, Leader, LossReason, WithError<u8>]:
+        Clone + Debug + PartialEq + Eq + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + 'static);
+    implements!([Config, Detached]: Serialize + DeserializeOwned);
+    implements!([CallPath, Credentials, Faults]: Clone + Debug + Send + Sync + Unpin + 'static);
+    implements!([Credentials, LoadError<Bare>]: UnwindSafe + RefUnwindSafe);
 }
