@@ -98,7 +98,7 @@ macro_rules! direct_cases {
     ($attribute:meta) => {
         queue_cases!($attribute);
         mod cache {
-            use super::RUNNER;
+            use super::{RUNNER, case_tests};
             use crate::cache as cases;
 
             cache_cases!($attribute);
