@@ -157,7 +157,7 @@ impl Lock {
     ///
     /// Holders are not counted, but the messages that caches send through the queue can be. `callback`
     /// must not block. This disables local handoff. On Redis, a position above 1,000 can be out of date:
-    /// see "Long queues" in `docs/guarantees.md`.
+    /// see "Long queues" in `docs/queue-reference.md`.
     ///
     /// # Examples
     ///
