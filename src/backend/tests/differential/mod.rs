@@ -4,7 +4,7 @@
 //! [`sql`] compares it with the SQL backends. To replay a run of either:
 //!
 //! ```sh
-//! LOCKWRIGHT_SEED=7 cargo test -p lockwright --all-features --lib differential -- --ignored
+//! LOCKWRIGHT_SEED=7 cargo test --all-features --lib differential -- --ignored
 //! ```
 
 #[cfg(all(feature = "mysql", feature = "postgres"))]
