@@ -25,6 +25,7 @@ jobs:
           - valkey
           - services
           - mysql
+          - sqlx
           - upgrades
           - simulation
           - crowd
