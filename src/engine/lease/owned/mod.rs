@@ -6,7 +6,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`wait`] | The acquire loop and its requests. Start here |
+//! | [`wait`] | The acquire loop, and single requests without it. Start here |
 //! | [`recheck`] | Sleeps until a waiter has to repeat its request |
 //! | [`entry`] | What that request says about the ticket's place in the queue, and its earliest time |
 //! | [`takeover`] | Tells whether a grant followed the expiry of another's lease |

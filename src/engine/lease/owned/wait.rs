@@ -10,6 +10,8 @@
 //!
 //! A writer may also step aside: it leaves the queue, so that an unresponsive cache does not stall the
 //! readers behind it. `engine::cache::blocked` decides when.
+//!
+//! Caches and probes need no loop. They send single requests, from [`attempt`](OwnedTicket::attempt) on.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, PoisonError};
