@@ -18,6 +18,10 @@ use crate::engine::{Call, CallKind, CallStack, OwnedTicket, Release, Runner};
 use crate::error::{LockError, Lost, WithError};
 use crate::runtime::with_timers;
 
+/// A larger future gets a box of its own. Filling a box copies it to the stack once, but `Pin::set` does
+/// so up to three times, which work with a buffer of 1 MiB would not survive.
+const MAX_INLINE_WORK: usize = 64 << 10;
+
 /// A guard that its work can re-enter. The fields are dropped in this order.
 pub(super) struct Scope {
     call: Call,
@@ -180,9 +184,10 @@ where
     /// Returns `None` if the lock was not acquired, or was lost before the work had finished.
     async fn run(&mut self) -> Option<Fut::Output> {
         let scope = self.scope.as_ref()?;
-        let mut future = pin!(None);
-        scope.start_into(future.as_mut(), &mut self.work);
-        scope.guard.until_lost(Some(&scope.call), future.as_pin_mut()?).await
+        let inline = pin!(None);
+        let mut boxed = None;
+        let future = scope.start_into(inline, &mut boxed, &mut self.work)?;
+        scope.guard.until_lost(Some(&scope.call), future).await
     }
 
     async fn release<T, R>(
@@ -302,13 +307,18 @@ impl Scope {
 
     /// Takes `work` and starts it, unless the lock is lost. Not inlined, because both can be large.
     #[inline(never)]
-    fn start_into<Fut>(
+    fn start_into<'a, Fut>(
         &self,
-        mut future: Pin<&mut Option<Fut>>,
+        mut inline: Pin<&'a mut Option<Fut>>,
+        boxed: &'a mut Option<Pin<Box<Fut>>>,
         work: &mut Option<impl FnOnce(Held) -> Fut>,
-    ) {
-        if let Some(work) = work.take() {
-            self.start_checked(|held| future.set(Some(work(held))));
+    ) -> Option<Pin<&'a mut Fut>> {
+        let work = work.take()?;
+        if const { size_of::<Fut>() > MAX_INLINE_WORK } {
+            Some(boxed.insert(self.start_checked(|held| Box::pin(work(held)))?).as_mut())
+        } else {
+            self.start_checked(|held| inline.set(Some(work(held))));
+            inline.as_pin_mut()
         }
     }
 

@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockwright::{CallPath, Client, Lock};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::Result;
 
@@ -23,10 +23,13 @@ fn descend(lock: Lock, depth: u32, levels_per_task: u32) -> BoxFuture<'static, R
     call.boxed()
 }
 
+fn runtime(stack_size: usize) -> Result<Runtime> {
+    let mut builder = Builder::new_multi_thread();
+    Ok(builder.worker_threads(1).thread_stack_size(stack_size).enable_all().build()?)
+}
+
 fn assert_reaches(depth: u32, stack_size: usize, levels_per_task: u32) -> Result {
-    let mut runtime = Builder::new_multi_thread();
-    runtime.worker_threads(1).thread_stack_size(stack_size).enable_all();
-    runtime.build()?.block_on(async {
+    runtime(stack_size)?.block_on(async {
         let lock = Client::connect("memory://").await?.lock("ledger");
         assert_eq!(
             tokio::spawn(descend(lock, depth, levels_per_task)).await??,
@@ -50,4 +53,22 @@ fn larger_stack_has_room_for_more() -> Result {
 #[test]
 fn task_for_every_hundred_levels_lifts_the_limit() -> Result {
     assert_reaches(3000, 2 * MIB, 100)
+}
+
+/// The stack has room for one copy of this future, but not for two.
+#[test]
+fn default_stack_has_room_for_large_work() -> Result {
+    async fn fill() -> Result<u8> {
+        let buffer = [1; MIB];
+        tokio::task::yield_now().await;
+        Ok(std::hint::black_box(&buffer)[0])
+    }
+    runtime(2 * MIB)?.block_on(async {
+        let lock = Client::connect("memory://").await?.lock("ledger");
+        assert_eq!(
+            tokio::spawn(async move { lock.call(|_| fill()).await }).await??,
+            1
+        );
+        Ok(())
+    })
 }
