@@ -58,7 +58,7 @@ impl App {
         Self {
             client: client.clone(),
             database: client.clone(),
-            prices: client.cache("prices", 10_000).max_age(MAX_AGE),
+            prices: client.cache("prices", 10_000).max_age(MAX_AGE).max_idle(MAX_AGE),
         }
     }
 

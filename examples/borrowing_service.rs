@@ -1,5 +1,6 @@
 //! A service that was written for `SET NX`: it borrows `&self`, and holds a guard from a lock trait
-//! of its own. One middleware keeps that guard alive when a caller hangs up.
+//! of its own. One middleware keeps that guard alive when a caller hangs up. Its transaction is
+//! written by hand, as in `docs/writing-by-hand.md`, and has a connection of its own.
 //!
 //! It creates the tables `example_booking` and `example_booking_fence`. Start one instance first,
 //! and then any number of others.
@@ -26,7 +27,7 @@ use lockwright::{Client, Guard};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
-use tokio_postgres::{Client as Connection, Config, NoTls};
+use tokio_postgres::{Client as Connection, NoTls};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
@@ -35,6 +36,9 @@ mod support;
 const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS example_booking (seat BIGINT NOT NULL, customer BIGINT NOT NULL);
     CREATE TABLE IF NOT EXISTS example_booking_fence (seat BIGINT PRIMARY KEY, token BIGINT NOT NULL)";
+/// Without the second limit, a host that goes silent keeps its fence's row locked for hours.
+const SET_LIMITS: &str = "SET LOCAL statement_timeout = '5s';
+    SET LOCAL idle_in_transaction_session_timeout = '10s'";
 const FENCE: &str = "
     INSERT INTO example_booking_fence AS fence VALUES ($1, $2)
     ON CONFLICT (seat) DO UPDATE SET token = $2 WHERE fence.token <= $2";
@@ -84,7 +88,7 @@ impl LockGuard for Guard {
 
 struct Seats {
     locks: Box<dyn Locks>,
-    pool: Pool,
+    database_url: String,
 }
 
 impl Seats {
@@ -99,8 +103,9 @@ impl Seats {
     }
 
     async fn insert(&self, token: i64, seat: i64, customer: i64) -> Result<StatusCode> {
-        let mut connection = self.pool.get().await?;
+        let mut connection = connect(&self.database_url).await?;
         let transaction = connection.transaction().await?;
+        transaction.batch_execute(SET_LIMITS).await?;
         let fenced = transaction.execute(FENCE, &[&seat, &token]).await?;
         ensure!(fenced == 1, "a later holder of seat {seat} has written");
 
@@ -136,22 +141,10 @@ async fn finish_writes(State(tasks): State<TaskTracker>, request: Request, next:
     task.await.unwrap_or_else(|panic| log_failure(panic.into()).into_response())
 }
 
-/// Stands in for a pool, which must replace the connections that the server has closed.
-struct Pool(Config);
-
-impl Pool {
-    fn new(url: &str) -> Result<Self> {
-        let mut config: Config = url.parse()?;
-        // Without the second limit, a host that goes silent keeps its fence's row locked for hours.
-        config.options("-c statement_timeout=5s -c idle_in_transaction_session_timeout=10s");
-        Ok(Self(config))
-    }
-
-    async fn get(&self) -> Result<Connection> {
-        let (connection, driver) = self.0.connect(NoTls).await?;
-        tokio::spawn(driver);
-        Ok(connection)
-    }
+async fn connect(database_url: &str) -> Result<Connection> {
+    let (connection, driver) = tokio_postgres::connect(database_url, NoTls).await?;
+    tokio::spawn(driver);
+    Ok(connection)
 }
 
 /// Installs the signal handlers, and returns a future that completes on SIGINT or SIGTERM.
@@ -170,12 +163,11 @@ fn shutdown_signal() -> Result<impl Future<Output = ()>> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let database_url = std::env::var("DATABASE_URL").context("set DATABASE_URL")?;
-    let pool = Pool::new(&database_url)?;
-    pool.get().await?.batch_execute(SCHEMA).await?;
+    connect(&database_url).await?.batch_execute(SCHEMA).await?;
     let client = Client::connect(support::url()).lazy()?;
     let seats = Seats {
         locks: Box::new(client.clone()),
-        pool,
+        database_url,
     };
     let tasks = TaskTracker::new();
     // A timeout layer must wrap this one. Within the task, it would drop the guard.

@@ -1,5 +1,5 @@
 //! Leader election: the lock holder leads, and its fencing token is its term. PostgreSQL rejects
-//! the transactions of a deposed leader.
+//! the transactions of a deposed leader. They are written by hand, as in `docs/writing-by-hand.md`.
 //!
 //! It replaces the tables `example_scheduler` and `example_started_job`.
 //!
@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use lockwright::{Client, Held};
 use tokio::time::timeout;
-use tokio_postgres::{Client as Database, Config, NoTls};
+use tokio_postgres::{Client as Database, NoTls};
 
 mod support;
 
@@ -23,22 +23,22 @@ const SCHEMA: &str = "
     INSERT INTO example_scheduler VALUES (0)";
 
 const WRITE_LIMIT: Duration = Duration::from_secs(8);
-/// Without the second, a leader that goes silent in a transaction blocks its successors for hours.
-const TIMEOUTS: &str = "-c statement_timeout=5s -c idle_in_transaction_session_timeout=10s";
+/// Without the second limit, a leader that goes silent in a transaction blocks its successors for hours.
+const SET_LIMITS: &str = "SET LOCAL statement_timeout = '5s';
+    SET LOCAL idle_in_transaction_session_timeout = '10s'";
 
-/// Stands in for a connection pool.
-async fn database() -> Result<Database> {
-    let mut config: Config = std::env::var("DATABASE_URL")?.parse()?;
-    let (db, connection) = config.options(TIMEOUTS).connect(NoTls).await?;
+async fn connect() -> Result<Database> {
+    let (db, connection) = tokio_postgres::connect(&std::env::var("DATABASE_URL")?, NoTls).await?;
     tokio::spawn(connection);
     Ok(db)
 }
 
-/// Records a job, in a transaction that checks the leader's term before it does anything else. The
+/// Records a job, in a transaction that checks the leader's term before it reads anything. The
 /// `UPDATE` also waits for a predecessor's transaction, so any read after it is up to date.
 async fn start_job(term: i64, job: &str) -> Result<()> {
-    let mut db = database().await?;
+    let mut db = connect().await?;
     let transaction = db.transaction().await?;
+    transaction.batch_execute(SET_LIMITS).await?;
     let updated_rows = transaction
         .execute(
             "UPDATE example_scheduler SET term = $1 WHERE term <= $1",
@@ -68,7 +68,7 @@ async fn schedule(name: &'static str) -> Result<i64> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    database().await?.batch_execute(SCHEMA).await?;
+    connect().await?.batch_execute(SCHEMA).await?;
     let (one, two, three) = tokio::try_join!(schedule("one"), schedule("two"), schedule("three"))?;
 
     // Simulate the first leader resuming after a long pause.

@@ -1,32 +1,28 @@
-//! A cache over PostgreSQL. Each write takes its connection and commits within the key's write lock.
+//! A cache over PostgreSQL. Each write is a transaction of sqlx under the key's write lock.
 //!
-//! It replaces the tables `example_price` and `example_price_change`. The locks are in memory, unless
-//! you add `-- --url redis://127.0.0.1`, or the URL of any other backend.
+//! It replaces the schema `example_shop`. The locks are in memory, unless you add
+//! `-- --url redis://127.0.0.1`, or the URL of any other backend.
 //!
 //! ```sh
-//! DATABASE_URL=postgres://postgres@127.0.0.1/postgres cargo run --features postgres --example postgres_cache
+//! DATABASE_URL=postgres://postgres@127.0.0.1/postgres cargo run --features sqlx-postgres-0_8 --example postgres_cache
 //! ```
 #![allow(missing_debug_implementations, reason = "a program exports nothing")]
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
-use futures_util::future::select_all;
+use anyhow::{Context, Result};
 use lockwright::{Client, KeyedCache};
-use tokio::sync::{Mutex, MutexGuard};
+use sqlx::postgres::PgPoolOptions;
+use sqlx::{Executor, PgPool, query, query_as, query_scalar};
+use sqlx_0_8 as sqlx; // only because this package has two versions of sqlx
 use tokio::time::timeout;
-use tokio_postgres::{Client as Connection, Config, NoTls};
 
 mod support;
 
-/// The number of connections in a pool.
-pub const POOL_SIZE: usize = 2;
-
 /// Creates the tables, with two prices.
 pub const SCHEMA: &str = "
-    DROP TABLE IF EXISTS example_price, example_price_change;
+    CREATE TABLE lockwright_fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL);
     CREATE TABLE example_price (id INT PRIMARY KEY, cents INT NOT NULL);
     CREATE TABLE example_price_change (id INT NOT NULL, cents INT NOT NULL);
     INSERT INTO example_price VALUES (1, 100), (2, 250)";
@@ -36,85 +32,40 @@ const SELECT_PRICES: &str = "SELECT id, cents FROM example_price WHERE id = ANY(
 const RAISE_PRICE: &str = "UPDATE example_price SET cents = cents + $2 WHERE id = $1";
 const LOG_CHANGE: &str = "INSERT INTO example_price_change VALUES ($1, $2)";
 
-/// Stands in for the pool of sqlx or deadpool.
-#[derive(Clone)]
-pub struct Pool {
-    config: Arc<Config>,
-    connections: Arc<[Mutex<Connection>]>,
-}
-
-impl Pool {
-    /// Opens all connections.
-    pub async fn connect(url: &str) -> Result<Self> {
-        let mut config: Config = url.parse()?;
-        // The first ends a write that is blocked in the database, which would keep its key locked.
-        // The second unlocks the rows of a host that has gone silent.
-        config.options("-c statement_timeout=5s -c idle_in_transaction_session_timeout=10s");
-        let mut connections = Vec::new();
-        for _ in 0..POOL_SIZE {
-            connections.push(Mutex::new(open(&config).await?));
-        }
-        Ok(Self {
-            config: config.into(),
-            connections: connections.into(),
-        })
-    }
-
-    /// Waits for a free connection, and replaces it if the server has closed it.
-    pub async fn get(&self) -> Result<MutexGuard<'_, Connection>> {
-        let waits = self.connections.iter().map(|connection| Box::pin(connection.lock()));
-        let mut connection = select_all(waits).await.0;
-        if connection.is_closed() {
-            *connection = open(&self.config).await?;
-        }
-        Ok(connection)
-    }
-}
-
-async fn open(config: &Config) -> Result<Connection> {
-    let (connection, driver) = config.connect(NoTls).await?;
-    tokio::spawn(driver);
-    Ok(connection)
-}
-
 /// The state of one process.
 #[derive(Clone)]
 pub struct Shop {
     prices: KeyedCache<i32, Option<i32>>, // `None` caches the absence of a row
-    pool: Pool,
+    pool: PgPool,
 }
 
 impl Shop {
     /// Creates the cache, which clones share.
-    pub fn new(client: &Client, pool: Pool) -> Self {
-        let max_age = Duration::from_secs(300); // in case a connection breaks during a `COMMIT`
-        let prices = client.cache("prices", 10_000).max_age(max_age).keyed(); // `i32` keys
+    pub fn new(client: &Client, pool: PgPool) -> Self {
+        let age = Duration::from_secs(300); // in case a write is missed
+        let prices = client.cache("prices", 10_000).max_age(age).max_idle(age).keyed();
         Self { prices, pool }
     }
 
     /// Queries the database only on a miss.
     pub async fn price(&self, id: i32) -> Result<Option<i32>> {
         let pool = self.pool.clone();
-        let select = async move {
-            let row = pool.get().await?.query_opt(SELECT_PRICE, &[&id]).await?;
-            anyhow::Ok(row.map(|row| row.get(0)))
+        let load = async move || {
+            let select = query_scalar(SELECT_PRICE).bind(id).fetch_optional(&pool);
+            anyhow::Ok(timeout(Duration::from_secs(10), select).await??)
         };
-        let load = || async { timeout(Duration::from_secs(10), select).await? };
         Ok(*self.prices.get_with(&id, load).await?)
     }
 
-    /// Invalidates the price in every process. After an error, the change may be committed.
+    /// Invalidates the price in every process.
     pub async fn raise_price(&self, id: i32, cents: i32) -> Result<()> {
-        let pool = self.pool.clone();
-        let update = async move {
-            let mut connection = pool.get().await?; // only once the lock is held
-            let transaction = connection.transaction().await?;
-            transaction.execute(RAISE_PRICE, &[&id, &cents]).await?;
-            transaction.execute(LOG_CHANGE, &[&id, &cents]).await?;
-            Ok(transaction.commit().await?) // before the lock is released
-        };
-        let work = async |_| timeout(Duration::from_secs(8), update).await?;
-        self.prices.write(&id).call_to_completion(work).await
+        let key = self.prices.write(&id);
+        key.transaction(&self.pool, async |tx| {
+            query(RAISE_PRICE).bind(id).bind(cents).execute(&mut **tx).await?;
+            query(LOG_CHANGE).bind(id).bind(cents).execute(&mut **tx).await?;
+            Ok(())
+        })
+        .await
     }
 }
 
@@ -123,23 +74,34 @@ impl Shop {
     pub async fn page(&self, ids: &[i32]) -> Result<Vec<Option<i32>>> {
         let load = |ids: Vec<i32>| {
             let pool = self.pool.clone(); // for each call, outside the `async` block
-            let select = async move {
-                let rows = pool.get().await?.query(SELECT_PRICES, &[&ids]).await?;
-                let found: HashMap<i32, i32> =
-                    rows.iter().map(|it| (it.get(0), it.get(1))).collect();
+            async move {
+                let select = query_as(SELECT_PRICES).bind(&ids).fetch_all(&pool);
+                let rows = timeout(Duration::from_secs(10), select).await??;
+                let found: HashMap<i32, i32> = HashMap::from_iter(rows);
                 anyhow::Ok(ids.into_iter().map(move |id| (id, found.get(&id).copied())))
-            };
-            async { timeout(Duration::from_secs(10), select).await? }
+            }
         };
         let prices = self.prices.get_many_with(ids, load).await?;
         Ok(ids.iter().map(|id| *prices[id]).collect())
     }
 }
 
+/// Connects to an empty schema, which keeps the example away from an application's fence.
+async fn connect_to_own_schema() -> Result<PgPool> {
+    let url = std::env::var("DATABASE_URL").context("set DATABASE_URL")?;
+    let options = PgPoolOptions::new().after_connect(|connection, _| {
+        Box::pin(async { connection.execute("SET search_path = example_shop").await.map(drop) })
+    });
+    let pool = options.connect(&url).await?;
+    pool.execute("DROP SCHEMA IF EXISTS example_shop CASCADE; CREATE SCHEMA example_shop")
+        .await?;
+    Ok(pool)
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
-    let pool = Pool::connect(&std::env::var("DATABASE_URL")?).await?;
-    pool.get().await?.batch_execute(SCHEMA).await?;
+    let pool = connect_to_own_schema().await?;
+    pool.execute(SCHEMA).await?;
 
     // Each client stands in for a process.
     let web_client = Client::connect(support::url()).await?;

@@ -55,8 +55,11 @@ async fn main() -> Result<()> {
     let admin = Client::connect(support::url()).await?;
 
     // Each process creates its cache once, and keeps it in the application state.
-    let shop_prices = shop.cache::<u32>("prices", CAPACITY).max_age(MAX_AGE).keyed::<Item>();
-    let admin_prices = admin.cache::<u32>("prices", CAPACITY).max_age(MAX_AGE).keyed::<Item>();
+    let create = |client: &Client| {
+        let cache = client.cache::<u32>("prices", CAPACITY);
+        cache.max_age(MAX_AGE).max_idle(MAX_AGE).keyed::<Item>()
+    };
+    let (shop_prices, admin_prices) = (create(&shop), create(&admin));
 
     for new_price in [100, 80] {
         // Every cache drops "sneakers" before the update starts. "boots" stays cached.
