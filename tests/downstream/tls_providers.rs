@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use lockwright::{Client, block_on};
 use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom, aws_lc_rs};
+use support::{server, tls};
 
 /// Shows whether a handshake has used the application's provider.
 #[derive(Debug)]

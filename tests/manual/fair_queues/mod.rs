@@ -1,0 +1,12 @@
+//! The code of `docs/fair-queues.md`. Its tests are in the modules below.
+
+mod fleet;
+mod pool;
+mod queue;
+mod running;
+mod table;
+mod waiters;
+
+use fleet::deploy;
+
+extracted!("docs/fair-queues.md", rs_blocks);

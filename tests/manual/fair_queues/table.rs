@@ -1,0 +1,186 @@
+//! Jobs from a table run in order, whatever happens to their runners or to Redis.
+
+use std::sync::Arc;
+
+use support::database::{Servers, connect, until};
+use support::failures::{Failure, Network, run_each};
+use support::service::Service;
+use support::time::with_timeout_after;
+
+use super::fleet::{Fleet, HIDES_REFUSAL, Host};
+use super::*;
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn rolling_restart_keeps_the_order() -> Result<()> {
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    fleet.pause(3).await?;
+    fleet.submit(1..=10).await?;
+    let holder = fleet.host().await?;
+    fleet.servers.until_blocked(1).await?;
+    let waiters = [fleet.host().await?, fleet.host().await?];
+
+    // Waiters leave at once, and their replacements join at the back.
+    let mut hosts = Vec::new();
+    for waiter in waiters {
+        fleet.until_queued(2).await?;
+        waiter.stop().await?;
+        hosts.push(fleet.host().await?);
+    }
+
+    // The holder finishes its job first.
+    holder.stop.cancel();
+    fleet.submit(11..=20).await?;
+    assert!(!holder.process.is_finished());
+    fleet.resume(3).await?;
+    holder.stop().await?;
+    hosts.push(fleet.host().await?);
+
+    // A second deployment meets the hosts wherever they are.
+    for first in [21, 31, 41] {
+        fleet.submit(first..=first + 9).await?;
+        hosts.remove(0).stop().await?;
+        hosts.push(fleet.host().await?);
+    }
+    assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=50));
+    assert_eq!(fleet.runs().await?, 50);
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs Redis and PostgreSQL"]
+fn each_failure_keeps_the_order() {
+    let postgres = Arc::new(Service::postgres());
+    run_each(&Failure::ALL, async |failure| {
+        let fleet = Fleet::start(Servers::start_on(&postgres).await?).await?;
+        match failure {
+            Failure::WorkFails
+            | Failure::WorkPanics
+            | Failure::WorkHangs
+            | Failure::WorkOutlastsLimit
+            | Failure::DatabaseRefuses => {
+                hopeless_job_repeats_until_it_is_deleted(fleet, &format!("{failure:?}")).await
+            }
+            Failure::CallerHangsUp => job_of_a_dropped_loop_finishes(fleet).await,
+            Failure::HostIsKilled => job_of_a_dead_host_runs_again(fleet, Network::kill).await,
+            Failure::HostGoesSilent => {
+                job_of_a_dead_host_runs_again(fleet, Network::go_silent).await
+            }
+            Failure::RedisRestarts => second_holder_waits_at_the_fence(fleet).await,
+        }
+    });
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn ok_after_a_failed_statement_does_not_remove_the_job() -> Result<()> {
+    hopeless_job_repeats_until_it_is_deleted(
+        Fleet::start(Servers::start().await?).await?,
+        HIDES_REFUSAL,
+    )
+    .await
+}
+
+/// There is only one host, so its loop has to survive.
+async fn hopeless_job_repeats_until_it_is_deleted(fleet: Fleet, defect: &str) -> Result<()> {
+    fleet.submit(1..=3).await?;
+    fleet.spoil(1, defect).await?;
+    let host = fleet.host().await?;
+    until("a second run", async || Ok(fleet.runs().await? >= 2)).await?;
+    assert!(fleet.servers.database.query("SELECT FROM deployed", &[]).await?.is_empty());
+
+    let delete = fleet.servers.database.execute("DELETE FROM job WHERE id = 1", &[]);
+    assert_eq!(
+        with_timeout_after("that run to end", WRITE_LIMIT, delete).await?,
+        1
+    );
+    assert_eq!(fleet.deployed().await?, [2, 3]);
+    host.stop().await
+}
+
+async fn job_of_a_dropped_loop_finishes(fleet: Fleet) -> Result<()> {
+    fleet.pause(1).await?;
+    fleet.submit(1..=3).await?;
+    let dropped = fleet.host().await?;
+    fleet.servers.until_blocked(1).await?;
+    dropped.process.abort();
+    assert!(dropped.process.await.is_err());
+    fleet.resume(1).await?;
+    let _successor = fleet.host().await?;
+    assert_eq!(fleet.deployed().await?, [1, 2, 3]);
+    assert_eq!(fleet.runs().await?, 3);
+    Ok(())
+}
+
+async fn second_holder_waits_at_the_fence(mut fleet: Fleet) -> Result<()> {
+    fleet.pause(3).await?;
+    fleet.submit(1..=10).await?;
+    let _hosts = [fleet.host().await?, fleet.host().await?];
+    fleet.servers.until_blocked(1).await?;
+    fleet.until_queued(1).await?;
+
+    fleet.servers.redis.restart();
+    let _newcomer = fleet.host().await?;
+    fleet.servers.until_blocked(2).await?;
+    assert_eq!(fleet.runs().await?, 3);
+    fleet.resume(3).await?;
+    assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
+    assert_eq!(fleet.runs().await?, 10);
+    Ok(())
+}
+
+async fn job_of_a_dead_host_runs_again(mut fleet: Fleet, die: fn(&Network)) -> Result<()> {
+    fleet.pause(3).await?;
+    fleet.submit(1..=10).await?;
+    let redis_url = fleet.servers.routed_redis_url() + "?lease=5s";
+    let crashed = Host::start(&redis_url, &fleet.servers.routed_database_url()).await?;
+    fleet.servers.until_blocked(1).await?;
+    let _survivor = fleet.host().await?;
+    fleet.until_queued(1).await?;
+
+    die(&fleet.servers.network);
+    crashed.process.abort();
+    fleet.resume(3).await?;
+    let row_is_free =
+        fleet.servers.database.batch_execute("SELECT FROM job WHERE id = 3 FOR UPDATE");
+    with_timeout_after("its transaction to end", WRITE_LIMIT, row_is_free).await?;
+    assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
+    assert_eq!(fleet.runs().await?, 11);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn failed_job_runs_again_before_later_ones() -> Result<()> {
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    let reject_third_run = "ALTER TABLE deployed ADD CHECK (run <> 3)";
+    fleet.servers.database.batch_execute(reject_third_run).await?;
+    fleet.submit(1..=10).await?;
+    let _hosts = [fleet.host().await?, fleet.host().await?];
+    assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
+    assert_eq!(fleet.runs().await?, 11);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn delete_cancels_a_queued_job_but_not_a_running_one() -> Result<()> {
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    fleet.pause(1).await?;
+    fleet.submit(1..=3).await?;
+    let _host = fleet.host().await?;
+    fleet.servers.until_blocked(1).await?;
+
+    let operator = connect(&fleet.servers.database_url).await?;
+    let cancel = async |version: &str| {
+        anyhow::Ok(operator.execute("DELETE FROM job WHERE version = $1", &[&version]).await?)
+    };
+    assert_eq!(cancel("2").await?, 1);
+    let finish = async {
+        fleet.servers.until_blocked(2).await?;
+        fleet.resume(1).await
+    };
+    assert_eq!(tokio::try_join!(cancel("1"), finish)?, (0, ()));
+    assert_eq!(fleet.deployed().await?, [1, 3]);
+    Ok(())
+}

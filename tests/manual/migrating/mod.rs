@@ -1,0 +1,7 @@
+//! The code of `docs/migrating.md`. Its tests are in the module below.
+
+mod from_moka;
+
+use from_moka::Database;
+
+extracted!("docs/migrating.md", rs_blocks);
