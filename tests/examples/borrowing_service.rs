@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 
 use anyhow::Result;
-use support::booking::{BookingHost, check_every_failure};
+use support::booking::{Behavior, BookingHost, check_every_failure};
 use support::http::{JSON, request};
 use support::server::Server;
 use support::service::Service;
@@ -72,7 +72,7 @@ impl BookingHost for Instance {
 #[test]
 #[ignore = "needs Redis and PostgreSQL"]
 fn books_once_after_every_failure() {
-    check_every_failure(Some(500), Instance::start);
+    check_every_failure(Behavior::BY_HAND, Instance::start);
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn lock_outlasts_a_hang_up_and_a_sigterm_during_the_commit() -> Result<()>
 
 #[test]
 fn middleware_is_that_of_the_guide() {
-    let guide = include_str!("../../docs/web-services.md");
+    let guide = include_str!("../../docs/writing-by-hand.md");
     let (_, rest) = guide.split_once("async fn finish_writes").expect("the middleware");
     let (middleware, _) = rest.split_once("\n}\n").expect("its end");
     assert!(include_str!("../../examples/borrowing_service.rs").contains(middleware));

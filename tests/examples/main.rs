@@ -21,7 +21,7 @@ mod invoice_runner;
 #[cfg(feature = "postgres")]
 mod leader;
 mod locks_first;
-#[cfg(feature = "postgres")]
+#[cfg(all(feature = "postgres", feature = "sqlx-postgres-0_8"))]
 mod postgres_cache;
 mod process;
 

@@ -2,7 +2,6 @@
 
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -11,12 +10,8 @@ use lockwright::{Client, LockError};
 use sqlx::{PgPool, PgTransaction, query, query_scalar, raw_sql};
 use support::server::Server;
 use support::service::Service;
-use support::time::{eventually, with_timeout, with_timeout_after};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use support::time::{with_timeout, with_timeout_after};
 use tokio::task::JoinHandle;
-use tokio::time::error::Elapsed;
 use tokio::time::sleep;
 
 #[allow(dead_code, reason = "`main` runs as a program")]
@@ -25,6 +20,7 @@ mod example;
 mod rows;
 
 const WRITE_LIMIT: Duration = Duration::from_secs(8);
+const COMMIT_LIMIT: Duration = Duration::from_secs(16);
 const IDLE_LIMIT: Duration = Duration::from_secs(10);
 
 const RENAMED: i64 = 2;
@@ -35,7 +31,7 @@ const NEW_PATH: &str = "/home/archive/letters/bank";
 
 /// Makes each `COMMIT` of a folder take an advisory lock.
 const COMMIT_TRIGGER: &str = "
-    CREATE FUNCTION wait_for_test() RETURNS trigger LANGUAGE plpgsql
+    CREATE FUNCTION wait_for_test() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
         AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
     CREATE CONSTRAINT TRIGGER slow_commit AFTER UPDATE ON example_folder
         INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait_for_test()";
@@ -70,8 +66,8 @@ impl Fleet {
         let redis = Server::start();
         let connect = || Client::connect(redis.url());
         let fleet = Self {
-            reader: Tree::connect(&connect().await?, &database_url).await?,
-            writer: Tree::connect(&connect().await?, &database_url).await?,
+            reader: Tree::new(&connect().await?, PgPool::connect(&database_url).await?),
+            writer: Tree::new(&connect().await?, PgPool::connect(&database_url).await?),
             observer: connect().await?,
             control: PgPool::connect(&database_url).await?,
             database_url,
@@ -147,10 +143,10 @@ async fn poll_until(what: &str, condition: impl AsyncFn() -> Result<bool>) -> Re
 }
 
 async fn rename(tree: Tree) -> Result<()> {
-    tree.rename(RENAMED, "archive".to_owned()).await
+    tree.rename(RENAMED, "archive").await
 }
 
-/// The mistake that the guide warns of.
+/// The mistake that "Writing by hand" warns of, and that `transaction` refuses.
 async fn rename_with_a_key_per_level(tree: Tree) -> Result<()> {
     async fn update_paths(tree: &Tree, tx: &mut PgTransaction<'_>, id: i64) -> Result<()> {
         let level = async |_| {
@@ -179,6 +175,7 @@ where
 {
     let fleet = Fleet::start().await?;
     let write = fleet.block(BLOCK_COMMIT, write).await?;
+    fleet.reader.paths.clear(); // so that it loads the old paths during the commit
     fleet.look_up_and_unblock(write.blocker).await?;
     with_timeout("the write", write.caller).await??;
     assert_eq!(fleet.stored_path(DEEPEST).await?, NEW_PATH);
@@ -187,7 +184,7 @@ where
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn keys_around_the_transaction_leave_no_path_stale() -> Result<()> {
+async fn deferred_invalidations_leave_no_path_stale() -> Result<()> {
     assert_eq!(stale_after_a_slow_commit(rename).await?, 0);
     Ok(())
 }
@@ -224,87 +221,11 @@ async fn loss_within_the_recursion_rolls_every_level_back() -> Result<()> {
 #[ignore = "needs PostgreSQL and Redis"]
 async fn stale_holder_changes_nothing() -> Result<()> {
     let fleet = Fleet::start().await?;
-    let later_holder = query("INSERT INTO example_folder_fence VALUES ('example-tree', $1)");
+    let later_holder = query("INSERT INTO lockwright_fence VALUES ('example-tree', $1)");
     later_holder.bind(i64::MAX).execute(&fleet.control).await?;
-    let error = rename(fleet.writer.clone()).await.unwrap_err();
-    assert_eq!(error.to_string(), "a later holder has written");
+    let error = rename(fleet.writer.clone()).await.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::RolledBack { .. }), "{error}");
     assert_eq!(fleet.stored_path(DEEPEST).await?, OLD_PATH);
-    Ok(())
-}
-
-/// A link to the database that delays the first `BEGIN` until the test lets it pass.
-#[derive(Default)]
-struct BeginGate {
-    has_stopped: AtomicBool,
-    opened: Notify,
-}
-
-impl BeginGate {
-    async fn serve(self: Arc<Self>, listener: TcpListener, database_port: u16) -> Result<()> {
-        loop {
-            let (client, _) = listener.accept().await?;
-            let server = TcpStream::connect(("127.0.0.1", database_port)).await?;
-            tokio::spawn(self.clone().forward(client, server));
-        }
-    }
-
-    async fn forward(self: Arc<Self>, client: TcpStream, server: TcpStream) -> Result<()> {
-        let (mut requests, mut to_client) = client.into_split();
-        let (mut replies, mut to_server) = server.into_split();
-        tokio::spawn(async move { tokio::io::copy(&mut replies, &mut to_client).await });
-        let mut buffer = [0; 4096];
-        while let length @ 1.. = requests.read(&mut buffer).await? {
-            let request = &buffer[..length];
-            if request.ends_with(b"BEGIN\0") && !self.has_stopped.swap(true, SeqCst) {
-                self.opened.notified().await;
-            }
-            to_server.write_all(request).await?;
-        }
-        Ok(())
-    }
-}
-
-/// sqlx can return a connection to the pool within its transaction if `begin` is cancelled.
-#[tokio::test]
-#[ignore = "needs PostgreSQL and Redis"]
-async fn timeout_during_begin_loses_no_later_write() -> Result<()> {
-    let fleet = Fleet::start().await?;
-    let (gate, listener) = (
-        Arc::<BeginGate>::default(),
-        TcpListener::bind("127.0.0.1:0").await?,
-    );
-    let url = fleet.database.url_at(listener.local_addr()?.port());
-    tokio::spawn(gate.clone().serve(listener, fleet.database.port()));
-    let in_memory = Client::connect("memory://").await?; // its leases follow the paused clock
-    let writer = Tree::connect(&in_memory, &url).await?;
-
-    let caller = tokio::spawn(rename(writer.clone()));
-    eventually("the BEGIN", || gate.has_stopped.load(SeqCst)).await;
-    tokio::time::pause();
-    let result = with_timeout_after("the write", WRITE_LIMIT, caller).await?;
-    assert!(result.unwrap_err().is::<Elapsed>());
-    tokio::time::resume();
-    gate.opened.notify_one();
-
-    // Write once on each of the pool's connections.
-    let pool = &writer.pool;
-    eventually("idle connections", || {
-        pool.num_idle() == pool.size() as usize
-    })
-    .await;
-    let mut connections = Vec::new();
-    for id in 100..100 + i64::from(pool.size()) {
-        let mut connection = pool.acquire().await?;
-        let insert = query("INSERT INTO example_folder VALUES ($1, NULL, 'new', '/new')");
-        insert.bind(id).execute(&mut *connection).await?;
-        connections.push(connection);
-    }
-    assert!(!connections.is_empty());
-    let stored = query("SELECT FROM example_folder WHERE name = 'new'");
-    assert_eq!(
-        stored.fetch_all(&fleet.control).await?.len(),
-        connections.len()
-    );
     Ok(())
 }
 

@@ -9,12 +9,11 @@ use sqlx::{PgPool, raw_sql};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::{with_timeout, with_timeout_after};
-use tokio::time::error::Elapsed;
 
 use crate::example::Tree;
 use crate::{
-    BLOCK_COMMIT, BLOCK_DEEPEST_LEVEL, DEEPEST, Fleet, NEW_PATH, OLD_PATH, RENAMED, WRITE_LIMIT,
-    rename,
+    BLOCK_COMMIT, BLOCK_DEEPEST_LEVEL, COMMIT_LIMIT, DEEPEST, Fleet, NEW_PATH, OLD_PATH, RENAMED,
+    WRITE_LIMIT, poll_until, rename,
 };
 
 /// Row of reentrancy.md: Redis restarts without its data
@@ -41,7 +40,7 @@ fn rename_is_atomic_and_the_next_one_succeeds_after_each_failure() {
             Failure::RedisRestarts => redis_restarts(fleet).await?,
             Failure::DatabaseRefuses => deepest_level_is_refused(fleet).await?,
         }
-        fleet.reader.rename(RENAMED, "next".to_owned()).await?;
+        fleet.reader.rename(RENAMED, "next").await?;
         assert_eq!(fleet.reader.path(DEEPEST).await?, "/home/next/letters/bank");
         Ok(())
     });
@@ -56,9 +55,10 @@ async fn create_database(postgres: &Service) -> Result<String> {
 }
 
 /// On a slow machine, that timeout could end a blocked statement before the failure under test.
-fn lift_statement_timeout(tree: &mut Tree) {
-    let options = Arc::unwrap_or_clone(tree.pool.connect_options());
-    tree.pool = PgPool::connect_lazy_with(options.options([("statement_timeout", "0")]));
+async fn lift_statement_timeout(fleet: &Fleet) -> Result<()> {
+    let lift =
+        "ALTER TABLE example_folder ADD CHECK (set_config('statement_timeout', '0', true) = '0')";
+    Ok(raw_sql(lift).execute(&fleet.control).await.map(drop)?)
 }
 
 async fn assert_unchanged(fleet: &Fleet) -> Result<()> {
@@ -69,7 +69,7 @@ async fn assert_unchanged(fleet: &Fleet) -> Result<()> {
 }
 
 async fn folder_is_missing(fleet: &Fleet) -> Result<()> {
-    let error = fleet.writer.rename(9, "archive".to_owned()).await.unwrap_err();
+    let error = fleet.writer.rename(9, "archive").await.unwrap_err();
     assert_eq!(error.to_string(), "folder 9 does not exist");
     assert_unchanged(fleet).await
 }
@@ -85,43 +85,55 @@ async fn query_panics(fleet: &mut Fleet) -> Result<()> {
 async fn database_goes_silent(fleet: &mut Fleet) -> Result<()> {
     let mut network = Network::default();
     let client = Client::connect(fleet.redis.url()).await?;
-    fleet.writer = Tree::connect(&client, &network.route(&fleet.database_url)).await?;
-    lift_statement_timeout(&mut fleet.writer);
+    fleet.writer = Tree::new(
+        &client,
+        PgPool::connect(&network.route(&fleet.database_url)).await?,
+    );
+    lift_statement_timeout(fleet).await?;
     let write = fleet.block(BLOCK_DEEPEST_LEVEL, rename).await?;
     network.go_silent();
     write.blocker.rollback().await?;
     let result = with_timeout_after("the write", WRITE_LIMIT, write.caller).await?;
-    assert!(result.unwrap_err().is::<Elapsed>());
+    let error = result.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::RolledBack { .. }), "{error}");
     assert_unchanged(fleet).await
 }
 
 async fn commit_is_late(fleet: &Fleet) -> Result<()> {
     let write = fleet.block(BLOCK_COMMIT, rename).await?;
-    let result = with_timeout_after("the write", WRITE_LIMIT, write.caller).await?;
-    assert!(result.unwrap_err().is::<Elapsed>());
+    let result = with_timeout_after("the write", COMMIT_LIMIT, write.caller).await?;
+    let error = result.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::CommitUnknown { .. }), "{error}");
     write.blocker.rollback().await?;
     assert_eq!(fleet.stored_path(DEEPEST).await?, NEW_PATH);
     Ok(())
 }
 
 async fn caller_hangs_up(fleet: &Fleet) -> Result<()> {
-    for statement in [BLOCK_DEEPEST_LEVEL, BLOCK_COMMIT] {
-        fleet.writer.rename(RENAMED, "drafts".to_owned()).await?;
-        assert_unchanged(fleet).await?;
+    let hang_up_at = async |statement| {
         let write = fleet.block(statement, rename).await?;
         write.caller.abort();
         assert!(write.caller.await.is_err_and(|error| error.is_cancelled()));
-        fleet.look_up_and_unblock(write.blocker).await?;
-        assert_eq!(fleet.stored_path(DEEPEST).await?, NEW_PATH);
-        assert_eq!(fleet.count_stale().await?, 0);
-    }
-    Ok(())
+        fleet.look_up_and_unblock(write.blocker).await
+    };
+    hang_up_at(BLOCK_DEEPEST_LEVEL).await?;
+    assert_unchanged(fleet).await?;
+
+    hang_up_at(BLOCK_COMMIT).await?;
+    assert_eq!(fleet.stored_path(DEEPEST).await?, NEW_PATH);
+    poll_until("the invalidations", async || {
+        Ok(fleet.count_stale().await? == 0)
+    })
+    .await
 }
 
 async fn host_fails(fleet: &mut Fleet, fail: fn(&Network)) -> Result<()> {
     let mut network = Network::default();
     let client = Client::connect(network.route(&fleet.redis.url()) + "?lease=8s").await?;
-    fleet.writer = Tree::connect(&client, &network.route(&fleet.database_url)).await?;
+    fleet.writer = Tree::new(
+        &client,
+        PgPool::connect(&network.route(&fleet.database_url)).await?,
+    );
     let write = fleet.block(BLOCK_DEEPEST_LEVEL, rename).await?;
     fail(&network);
     write.blocker.rollback().await?;
@@ -129,7 +141,7 @@ async fn host_fails(fleet: &mut Fleet, fail: fn(&Network)) -> Result<()> {
 }
 
 async fn redis_restarts(fleet: &mut Fleet) -> Result<()> {
-    lift_statement_timeout(&mut fleet.writer);
+    lift_statement_timeout(fleet).await?;
     let write = fleet.block(BLOCK_DEEPEST_LEVEL, rename).await?;
     fleet.redis.restart();
     let error = with_timeout("the write", write.caller).await?.unwrap_err();

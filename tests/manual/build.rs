@@ -1,6 +1,6 @@
 //! Extracts the code that the manual teaches, so that the tests run it instead of a copy.
 //!
-//! A source is a page in `docs`, an example, or the doc comments of a file in `src`. Each of its
+//! A source is a page, an example, or the doc comments of a file in `src`. Each of its
 //! parts becomes the file `$OUT_DIR/extracted/SOURCE/PART.rs`, which `extracted!` includes:
 //!
 //! | Part | Code |
@@ -24,9 +24,9 @@ fn main() -> io::Result<()> {
     if output.exists() {
         fs::remove_dir_all(&output)?;
     }
-    for folder in ["docs", "examples", "src"] {
-        println!("cargo::rerun-if-changed={ROOT}/{folder}");
-        extract(Path::new(folder), &output)?;
+    for source in ["README.md", "docs", "examples", "src"] {
+        println!("cargo::rerun-if-changed={ROOT}/{source}");
+        extract(Path::new(source), &output)?;
     }
     Ok(())
 }

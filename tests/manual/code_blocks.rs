@@ -15,7 +15,7 @@ fn pages_with_rust_code_are_doctests() {
     }
 }
 
-/// A doctest would not compile without the `postgres` feature, so the blocks are marked `rs`.
+/// A doctest would not compile without sqlx, so the blocks are marked `rs`.
 #[test]
 fn caching_guide_quotes_the_postgres_example() {
     let guide = read("docs/caching.md");

@@ -100,7 +100,11 @@ fn marked_rows_under(path: &Path) -> Vec<String> {
 #[test]
 fn each_row_has_a_test_and_each_marker_a_row() {
     let mut rows = BTreeSet::new();
-    for guide in GUIDES {
+    // That page has a table too, but no program.
+    let by_hand = Guide {
+        page: "docs/writing-by-hand.md",
+    };
+    for guide in GUIDES.iter().chain([&by_hand]) {
         let page = guide.page.trim_start_matches("docs/");
         for failure in guide.failures() {
             let is_new = rows.insert(format!("{page}: {failure}"));

@@ -16,7 +16,13 @@ macro_rules! extracted {
     };
 }
 
+// The name by which the examples in the library's package import sqlx.
+#[cfg(feature = "guides")]
+extern crate sqlx as sqlx_0_8;
+
 mod pages;
+#[cfg(feature = "guides")]
+mod parcel;
 
 // The checks that span several pages.
 mod code_blocks;
@@ -29,7 +35,10 @@ mod architecture;
 mod caching;
 #[cfg(feature = "guides")]
 mod fair_queues;
+#[cfg(feature = "guides")]
 mod migrating;
+#[cfg(feature = "guides")]
+mod readme;
 #[cfg(feature = "recipes")]
 mod recipes;
 #[cfg(feature = "guides")]
@@ -40,3 +49,5 @@ mod scheduled_jobs;
 mod web_services;
 #[cfg(feature = "guides")]
 mod writing;
+#[cfg(feature = "guides")]
+mod writing_by_hand;

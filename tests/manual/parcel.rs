@@ -1,44 +1,52 @@
-//! One parcel in a database of its own, and the courier that the guide's write calls.
+//! One parcel in a database of its own, for both pages on writing. A test can pause its write in
+//! the step that each page leaves to its reader, or in the `COMMIT`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::time::Duration;
 
-use support::database::{connect, create_database, create_tables};
+use anyhow::Result;
+use support::database::{connect, create_database, create_tables, until, until_blocked};
 use support::failures::Failure;
 use support::service::Service;
-use support::time::eventually;
+use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::*;
+/// How long the work may take, on both pages.
+pub const WORK_LIMIT: Duration = Duration::from_secs(8);
+/// Outlasts every wait of a test, so that an expiry cannot pass for a release.
+pub const LONG_LEASE: Duration = Duration::from_secs(300);
+pub const SHORT_LEASE: Duration = Duration::from_secs(6);
 
 /// By the parcel's ID, because the tests share a process.
-static PICKUPS: Mutex<BTreeMap<i64, Pickup>> = Mutex::new(BTreeMap::new());
+static STEPS: Mutex<BTreeMap<i64, Step>> = Mutex::new(BTreeMap::new());
 
 #[derive(Default)]
-struct Pickup {
-    calls: usize,
+struct Step {
+    runs: usize,
     next_reply: Option<oneshot::Receiver<Failure>>,
 }
 
-fn with_pickup<T>(id: i64, action: impl FnOnce(&mut Pickup) -> T) -> T {
-    action(PICKUPS.lock().unwrap().entry(id).or_default())
+fn with_step<T>(id: i64, action: impl FnOnce(&mut Step) -> T) -> T {
+    action(STEPS.lock().unwrap().entry(id).or_default())
 }
 
-pub async fn order_pickup(id: i64) -> Result<()> {
-    with_pickup(id, |pickup| pickup.calls += 1);
-    if let Some(reply) = with_pickup(id, |pickup| pickup.next_reply.take())
+/// The reader's own step, which follows the update of the parcel.
+pub async fn run_step(id: i64) -> Result<()> {
+    with_step(id, |step| step.runs += 1);
+    if let Some(reply) = with_step(id, |step| step.next_reply.take())
         && let Ok(failure) = reply.await
     {
-        failure.strike_work(WRITE_LIMIT).await?;
+        failure.strike_work(WORK_LIMIT).await?;
     }
     Ok(())
 }
 
-/// A write that has updated the parcel, and waits for the courier.
+/// A write that has updated the parcel, and waits in [`run_step`].
 pub struct Shipping {
     pub caller: JoinHandle<Result<()>>,
-    /// Drop this to let the courier succeed.
+    /// Drop this to let the step succeed.
     pub reply: oneshot::Sender<Failure>,
 }
 
@@ -54,10 +62,13 @@ impl Parcel {
     }
 
     pub async fn create_in(url: String) -> Result<Self> {
-        let (id, database) = (fastrand::i64(0..), connect(&url).await?);
-        create_tables(&database, &["writing.md"]).await?;
-        let table = format!("CREATE TABLE parcel AS SELECT {id}::bigint AS id, false AS shipped");
-        database.batch_execute(&table).await?;
+        let (id, database) = (fastrand::i64(0..i64::MAX), connect(&url).await?);
+        create_tables(&database, &["writing.md", "writing-by-hand.md"]).await?;
+        let tables = format!(
+            "CREATE TABLE parcel AS SELECT {id}::bigint AS id, false AS shipped;
+            CREATE TABLE shipment AS SELECT 1::bigint AS id, {id}::bigint AS parcel"
+        );
+        database.batch_execute(&tables).await?;
         Ok(Self { id, url, database })
     }
 
@@ -65,24 +76,82 @@ impl Parcel {
         format!("parcel:{}", self.id)
     }
 
-    pub async fn ship(&self, client: &Client) -> Result<()> {
-        ship(client, Pool::new(&self.url)?, self.id).await
+    pub async fn execute(&self, sql: &str) -> Result<()> {
+        Ok(self.database.batch_execute(sql).await?)
     }
 
-    pub async fn start_shipping(&self, client: &Client, pool: &Pool) -> Shipping {
-        let (client, pool, id) = (client.clone(), pool.clone(), self.id);
+    pub async fn start_shipping(
+        &self,
+        write: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> Shipping {
         let (reply, next_reply) = oneshot::channel();
-        with_pickup(id, |pickup| pickup.next_reply = Some(next_reply));
-        let caller = tokio::spawn(async move { ship(&client, pool, id).await });
-        eventually("the call to the courier", || self.courier_calls() == 1).await;
+        with_step(self.id, |step| step.next_reply = Some(next_reply));
+        let caller = tokio::spawn(write);
+        eventually("the write's step", || self.step_runs() == 1).await;
         Shipping { caller, reply }
     }
 
-    pub fn courier_calls(&self) -> usize {
-        with_pickup(self.id, |pickup| pickup.calls)
+    /// Returns once `write` waits in its `COMMIT` for [`Self::resume_commit`].
+    pub async fn start_committing(
+        &self,
+        write: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> Result<JoinHandle<Result<()>>> {
+        let pause = "
+            CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
+                AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
+            CREATE CONSTRAINT TRIGGER pause AFTER UPDATE ON parcel INITIALLY DEFERRED
+                FOR EACH ROW EXECUTE FUNCTION pause();
+            SELECT pg_advisory_lock(1)";
+        self.execute(pause).await?;
+        let caller = tokio::spawn(write);
+        until_blocked(&self.database, 1).await?;
+        Ok(caller)
+    }
+
+    pub async fn resume_commit(&self) -> Result<()> {
+        self.execute("SELECT pg_advisory_unlock(1)").await
+    }
+
+    /// Only the end of its connection can then roll back a write that has updated the parcel.
+    pub async fn lift_idle_timeout(&self) -> Result<()> {
+        let lift = "set_config('idle_in_transaction_session_timeout', '0', true)";
+        self.execute(&format!("ALTER TABLE parcel ADD CHECK ({lift} = '0')")).await
+    }
+
+    pub async fn until_no_transaction_is_open(&self) -> Result<()> {
+        let open = "SELECT FROM pg_stat_activity
+            WHERE datname = current_database() AND state = 'idle in transaction'";
+        let has_ended = async || Ok(self.database.query(open, &[]).await?.is_empty());
+        until("the rollback", has_ended).await
+    }
+
+    /// Lets the first write, which awaits `reply`, commit once `second` waits at the fence.
+    pub async fn overlap_at_the_fence(
+        &self,
+        second: impl Future<Output = Result<()>>,
+        reply: oneshot::Sender<Failure>,
+    ) -> Result<()> {
+        assert!(!self.is_shipped().await?);
+        let overlap = async {
+            until_blocked(&self.database, 1).await?;
+            let at_fence = "SELECT FROM pg_stat_activity WHERE datname = current_database()
+                AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO %fence%'";
+            self.database.query_one(at_fence, &[]).await?;
+            drop(reply);
+            Ok(())
+        };
+        tokio::try_join!(with_timeout("the retry", second), overlap)?;
+        assert!(self.is_shipped().await?);
+        assert_eq!(self.step_runs(), 1);
+        Ok(())
+    }
+
+    pub fn step_runs(&self) -> usize {
+        with_step(self.id, |step| step.runs)
     }
 
     pub async fn is_shipped(&self) -> Result<bool> {
-        Ok(self.database.query_one("SELECT shipped FROM parcel", &[]).await?.get(0))
+        let select = "SELECT shipped FROM parcel WHERE id = $1";
+        Ok(self.database.query_one(select, &[&self.id]).await?.get(0))
     }
 }

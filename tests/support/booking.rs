@@ -15,8 +15,8 @@ use crate::failures::{Failure, Network, run_each};
 use crate::service::Service;
 use crate::time::with_timeout_after;
 
-/// The database's idle timeout, which is also above the write's limit.
-const LONGEST_LIMIT: Duration = Duration::from_secs(10);
+/// How long `transaction` waits for a commit, which is above the other limits.
+const LONGEST_LIMIT: Duration = Duration::from_secs(16);
 const RESUME: &str = "SELECT pg_advisory_unlock(1)";
 
 /// One process that serves `PUT /seats/{seat}/{customer}`, and the names of its tables.
@@ -27,11 +27,26 @@ pub trait BookingHost {
     fn port(&self) -> u16;
 }
 
+/// How the forms of a write differ.
+#[derive(Clone, Copy)]
+pub struct Behavior {
+    pub status_after_time_limit: u16,
+    /// Whether a booking that has not reached its `COMMIT` continues without its caller.
+    pub finishes_after_hang_up: bool,
+}
+
+impl Behavior {
+    pub const BY_HAND: Self = Self {
+        status_after_time_limit: 500,
+        finishes_after_hang_up: true,
+    };
+}
+
 /// Customer 1's request meets the failure, and customer 2 then asks another host for the same seat.
 ///
 /// `start` takes the URLs of Redis and of the database.
 pub fn check_every_failure<H: BookingHost>(
-    status_after_panic: Option<u16>,
+    behavior: Behavior,
     start: impl AsyncFn(&str, &str) -> Result<H> + Sync,
 ) {
     let postgres = Arc::new(Service::postgres());
@@ -39,10 +54,10 @@ pub fn check_every_failure<H: BookingHost>(
         let mut case = Case::start(&postgres, failure, &start).await?;
         match failure {
             Failure::WorkFails => case.fence_rejects().await,
-            Failure::WorkPanics => case.work_panics(status_after_panic).await,
-            Failure::WorkHangs => case.database_goes_silent().await,
+            Failure::WorkPanics => case.work_panics().await,
+            Failure::WorkHangs => case.database_goes_silent(behavior).await,
             Failure::WorkOutlastsLimit => case.commit_is_late().await,
-            Failure::CallerHangsUp => case.caller_hangs_up().await,
+            Failure::CallerHangsUp => case.caller_hangs_up(behavior).await,
             Failure::HostIsKilled => case.host_dies(Network::kill).await,
             Failure::HostGoesSilent => case.host_dies(Network::go_silent).await,
             Failure::RedisRestarts => case.redis_restarts().await,
@@ -102,7 +117,11 @@ impl<H: BookingHost> Case<H> {
         start: &impl AsyncFn(&str, &str) -> Result<H>,
     ) -> Result<Self> {
         let mut servers = Servers::start_on(postgres).await?;
-        create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
+        create_tables(
+            &servers.database,
+            &["writing.md", "writing-by-hand.md", "web-services.md"],
+        )
+        .await?;
         // The long lease keeps an expiry from passing for a release.
         let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
         let lease = if host_dies { "?lease=6s" } else { "?lease=5m" };
@@ -132,7 +151,7 @@ impl<H: BookingHost> Case<H> {
             PauseIn::Commit => "DEFERRED",
         };
         let trigger = format!(
-            "CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql
+            "CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
                 AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
             CREATE CONSTRAINT TRIGGER pause AFTER INSERT ON $bookings INITIALLY {timing}
                 FOR EACH ROW EXECUTE FUNCTION pause();
@@ -170,11 +189,11 @@ impl<H: BookingHost> Case<H> {
         self.assert_seat_goes_to(2).await
     }
 
-    /// `Row::get` panics on an unexpected `NULL`.
-    async fn work_panics(&self, status: Option<u16>) -> Result<()> {
+    /// `Row::get` of tokio-postgres panics on an unexpected `NULL`. sqlx returns an error instead.
+    async fn work_panics(&self) -> Result<()> {
         self.execute("ALTER TABLE $bookings ALTER customer DROP NOT NULL").await?;
         self.execute("INSERT INTO $bookings VALUES (7, NULL)").await?;
-        assert_eq!(answer(&self.failing, 1, &[503]).await?, status);
+        assert_eq!(answer(&self.failing, 1, &[503]).await?, Some(500));
         self.execute("DELETE FROM $bookings").await?;
         self.assert_seat_goes_to(2).await
     }
@@ -185,9 +204,11 @@ impl<H: BookingHost> Case<H> {
         self.assert_seat_goes_to(2).await
     }
 
-    async fn database_goes_silent(&self) -> Result<()> {
+    async fn database_goes_silent(&self, behavior: Behavior) -> Result<()> {
         self.servers.network.go_silent();
-        assert_eq!(answer(&self.failing, 1, &[503]).await?, Some(500));
+        let expected = behavior.status_after_time_limit;
+        let retried: &[u16] = if expected == 503 { &[] } else { &[503] };
+        assert_eq!(answer(&self.failing, 1, retried).await?, Some(expected));
         self.assert_seat_goes_to(2).await
     }
 
@@ -214,12 +235,17 @@ impl<H: BookingHost> Case<H> {
         Ok(())
     }
 
-    async fn caller_hangs_up(&self) -> Result<()> {
+    async fn caller_hangs_up(&self, behavior: Behavior) -> Result<()> {
         let mut request = self.start_booking(PauseIn::Insert).await?;
         request.0.shutdown().await?;
         assert_eq!(request.status().await?, None);
         self.execute(RESUME).await?;
-        self.assert_seat_goes_to(1).await
+        self.assert_seat_goes_to(if behavior.finishes_after_hang_up {
+            1
+        } else {
+            2
+        })
+        .await
     }
 
     async fn host_dies(&self, cut_off: fn(&Network)) -> Result<()> {

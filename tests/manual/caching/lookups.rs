@@ -1,16 +1,19 @@
 //! The guide's `price` and `page` against the list of failures.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use lockwright::{Client, LoadError, LockError};
+use sqlx::postgres::PgPoolOptions;
 use support::database::{Servers, until};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::{with_timeout, with_timeout_after};
 use tokio::time::timeout;
 
+use super::example::Shop;
 use super::fleet::{AT_SELECT, Fleet, finish};
 
 #[derive(Clone, Copy)]
@@ -95,11 +98,15 @@ async fn connection_breaks(fleet: &Fleet, lookup: Lookup) -> Result<()> {
     Ok(())
 }
 
-/// `Row::get` panics on an unexpected `NULL`.
-async fn load_panics(fleet: &Fleet, lookup: Lookup) -> Result<()> {
-    let set_null = "ALTER TABLE example_price ALTER cents DROP NOT NULL;
-        UPDATE example_price SET cents = NULL";
-    fleet.servers.database.batch_execute(set_null).await?;
+/// The pool's hook is the only place where a test can make a load panic.
+async fn load_panics(fleet: &mut Fleet, lookup: Lookup) -> Result<()> {
+    let has_panicked = AtomicBool::new(false);
+    let options = PgPoolOptions::new().after_connect(move |_, _| {
+        assert!(has_panicked.swap(true, SeqCst), "the load has panicked");
+        Box::pin(async { Ok(()) })
+    });
+    let pool = options.connect_lazy(&fleet.servers.database_url)?;
+    fleet.victim.shop = Shop::new(&fleet.victim.client, pool);
     assert!(tokio::spawn(lookup.run(fleet)).await.unwrap_err().is_panic());
     change_unnoticed(fleet).await?;
     assert_eq!(lookup.run(fleet).await?, Some(7));
@@ -119,7 +126,7 @@ async fn database_goes_silent(fleet: &Fleet, lookup: Lookup) -> Result<()> {
 
 async fn query_is_blocked(fleet: &Fleet, lookup: Lookup) -> Result<()> {
     let caller = fleet.block(AT_SELECT, lookup.run(fleet)).await?;
-    assert_fails_with(caller.await?, "statement timeout");
+    assert_fails_with(caller.await?, "deadline has elapsed");
     fleet.unblock().await?;
     assert_eq!(lookup.run(fleet).await?, Some(100));
     Ok(())
@@ -132,7 +139,7 @@ async fn caller_hangs_up(fleet: &Fleet, lookup: Lookup) -> Result<()> {
     fleet.unblock().await?;
     // With both connections taken, the first load has ended, and no other can run.
     let pool = &fleet.victim.pool;
-    let _connections = (pool.get().await?, pool.get().await?);
+    let _connections = (pool.acquire().await?, pool.acquire().await?);
     assert_eq!(lookup.run(fleet).await?, Some(100));
     Ok(())
 }
@@ -195,7 +202,7 @@ async fn dead_reader_delays_a_write_for_about_six_seconds() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn outage_fails_writes_and_lookups_unless_they_read_through() -> Result<()> {
-    let mut fleet = Fleet::start(Servers::start().await?).await?;
+    let mut fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
     assert_eq!(fleet.survivor.price().await?, 100);
     let started = Instant::now();
     fleet.servers.redis.kill();
@@ -224,9 +231,40 @@ async fn outage_fails_writes_and_lookups_unless_they_read_through() -> Result<()
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn page_in_a_spawned_task_keeps_the_order_of_its_ids() -> Result<()> {
-    let fleet = Fleet::start(Servers::start().await?).await?;
+    let fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
     let shop = fleet.survivor.shop.clone();
     let page = tokio::spawn(async move { shop.page(&[2, 9, 1, 2]).await });
     assert_eq!(page.await??, [Some(250), None, Some(100), Some(250)]);
     Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn unused_price_gives_up_its_lock() -> Result<()> {
+    let mut fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
+    fleet.use_memory_for_locks().await?;
+    fleet.survivor.price().await?;
+    let key = fleet.victim.client.lock("prices:1");
+    assert!(key.is_locked().await?);
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(!key.is_locked().await?);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn load_within_a_call_is_cancelled_with_it() -> Result<()> {
+    let fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
+    let (report, lookup) = (
+        fleet.victim.client.lock("report"),
+        Lookup::Price.run(&fleet),
+    );
+    let caller = fleet.block(AT_SELECT, async move { report.call(|_| lookup).await }).await?;
+    caller.abort();
+    // A load that continued would keep the key's read lock, and then its value.
+    let key = fleet.survivor.client.lock("prices:1");
+    assert!(caller.await.is_err_and(|error| error.is_cancelled()));
+    fleet.unblock().await?;
+    until("the release", async || Ok(!key.is_locked().await?)).await
 }

@@ -2,7 +2,7 @@
 
 #[allow(dead_code, reason = "`main` runs as a program")]
 #[path = "../../../examples/postgres_cache.rs"]
-mod example;
-mod fleet;
+pub mod example;
+pub mod fleet;
 mod lookups;
-mod writes;
+pub mod writes;

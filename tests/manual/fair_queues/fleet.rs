@@ -1,14 +1,17 @@
 //! Hosts that run the guide's loop on Redis and PostgreSQL. A test can pause any job while it runs.
 
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
+use lockwright::KeyedCache;
+use sqlx::{Executor, query};
 use support::database::{Servers, create_tables, until};
 use support::failures::{Failure, REFUSED_STATEMENT};
 use support::time::with_timeout;
 use tokio::task::JoinHandle;
-use tokio_postgres::Transaction;
 
 use super::*;
+use crate::parcel::WORK_LIMIT;
 
 /// No rollback undoes `nextval`, so the sequence also counts the runs that were cut short.
 const RECORDS: &str = "
@@ -17,23 +20,29 @@ const RECORDS: &str = "
 
 /// The defect of a job that returns `Ok` after a failed statement.
 pub const HIDES_REFUSAL: &str = "HidesRefusal";
+/// Marks a job that invalidates its version in [`DEPLOYED`], before it waits.
+pub const INVALIDATES: &str = "Invalidates";
+pub static DEPLOYED: OnceLock<KeyedCache<i64, bool>> = OnceLock::new();
 
 /// Waits for as long as the test holds the advisory lock with the version's number. It then shows
 /// the defect that [`Fleet::spoil`] has appended to that number.
-pub async fn deploy(transaction: &Transaction<'_>, version: &str) -> Result<()> {
-    let (version, defect) = version.split_once(' ').unwrap_or((version, ""));
+pub async fn deploy(tx: &mut PgConnection, version: String) -> Result<()> {
+    let (version, defect) = version.split_once(' ').unwrap_or((&version, ""));
     let version: i64 = version.parse()?;
     let record = "INSERT INTO deployed VALUES (nextval('runs'), $1)";
-    transaction.execute(record, &[&version]).await?;
+    query(record).bind(version).execute(&mut *tx).await?;
+    if defect == INVALIDATES {
+        DEPLOYED.get().expect("a cache").invalidate_everywhere(&version).await?;
+    }
     let pause =
         format!("SET LOCAL statement_timeout = 0; SELECT pg_advisory_xact_lock_shared({version})");
-    transaction.batch_execute(&pause).await?;
+    tx.execute(&*pause).await?;
     if defect == HIDES_REFUSAL {
-        let _ = transaction.batch_execute(REFUSED_STATEMENT).await;
+        let _ = tx.execute(REFUSED_STATEMENT).await;
     }
     match Failure::ALL.into_iter().find(|failure| format!("{failure:?}") == defect) {
-        Some(Failure::DatabaseRefuses) => Ok(transaction.batch_execute(REFUSED_STATEMENT).await?),
-        Some(failure) => failure.strike_work(WRITE_LIMIT).await,
+        Some(Failure::DatabaseRefuses) => Ok(tx.execute(REFUSED_STATEMENT).await.map(drop)?),
+        Some(failure) => failure.strike_work(WORK_LIMIT).await,
         None => Ok(()),
     }
 }
@@ -46,7 +55,11 @@ pub struct Host {
 impl Host {
     pub async fn start(redis_url: &str, postgres_url: &str) -> Result<Self> {
         let (client, stop) = (Client::connect(redis_url).await?, CancellationToken::new());
-        let runner = run_jobs(client.clone(), Pool::new(postgres_url)?, stop.clone());
+        let runner = run_jobs(
+            client.clone(),
+            PgPool::connect_lazy(postgres_url)?,
+            stop.clone(),
+        );
         let process = tokio::spawn(async move {
             runner.await;
             client.close().await;
@@ -66,7 +79,11 @@ pub struct Fleet {
 
 impl Fleet {
     pub async fn start(servers: Servers) -> Result<Self> {
-        create_tables(&servers.database, &["writing.md", "fair-queues.md"]).await?;
+        create_tables(
+            &servers.database,
+            &["writing.md", "writing-by-hand.md", "fair-queues.md"],
+        )
+        .await?;
         servers.database.batch_execute(RECORDS).await?;
         Ok(Self { servers })
     }
@@ -83,7 +100,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Gives every run of a job this defect: [`HIDES_REFUSAL`], or the name of a [`Failure`].
+    /// Gives every run of a job this defect: [`HIDES_REFUSAL`], [`INVALIDATES`], or the name of a [`Failure`].
     pub async fn spoil(&self, id: i64, defect: &str) -> Result<()> {
         let append = "UPDATE job SET version = version || ' ' || $2 WHERE id = $1";
         assert_eq!(

@@ -1,20 +1,27 @@
 //! The fenced jobs of a pool run together only if each fences a lock of its own.
 
+use anyhow::ensure;
 use futures_util::future::try_join_all;
+use lockwright::Held;
 use support::database::{Servers, connect};
+use tokio::time::timeout;
+use tokio_postgres::Transaction;
 
 use super::fleet::Fleet;
 use super::queue::NO_LIMIT;
 use super::*;
 
 extracted!("docs/recipes.md", run_in_pool);
+extracted!("docs/writing-by-hand.md", fence);
 
 /// Its connection has no timeouts, so that it waits for as long as the test needs.
 async fn write(database_url: String, held: Held) -> Result<()> {
     let mut connection = connect(&database_url).await?;
     let transaction = connection.transaction().await?;
     fence(&transaction, held.name(), held.token()).await?;
-    deploy(&transaction, "1").await?;
+    let deploy = "INSERT INTO deployed VALUES (nextval('runs'), 1);
+        SELECT pg_advisory_xact_lock_shared(1)";
+    transaction.batch_execute(deploy).await?;
     Ok(transaction.commit().await?)
 }
 
@@ -36,6 +43,26 @@ async fn jobs_that_fence_their_own_locks_run_four_at_a_time() -> Result<()> {
     let write = move |held| write(url, held);
     let jobs = try_join_all((0..6).map(|id| run_in_pool(&client, id, NO_LIMIT, write.clone())));
     let (_, running) = tokio::try_join!(jobs, count_running(&fleet))?;
+    assert_eq!(running, 4);
+    assert_eq!(fleet.deployed().await?.len(), 6);
+    Ok(())
+}
+
+/// The recipe with `transaction` as its innermost call.
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn transactions_on_their_own_locks_run_four_at_a_time() -> Result<()> {
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    let client = Client::connect(fleet.servers.redis.url()).await?;
+    let pool = PgPool::connect(&fleet.servers.database_url).await?;
+    let workers = client.semaphore("workers", 4).fair();
+    fleet.pause(1).await?;
+    let job = async |id| {
+        let parcel = client.lock(format!("parcel:{id}"));
+        let write = |_| parcel.transaction(&pool, async |tx| deploy(tx, "1".into()).await);
+        parcel.call(|_| workers.call(write)).await
+    };
+    let (_, running) = tokio::try_join!(try_join_all((0..6).map(job)), count_running(&fleet))?;
     assert_eq!(running, 4);
     assert_eq!(fleet.deployed().await?.len(), 6);
     Ok(())

@@ -6,6 +6,7 @@ use lockwright::{Guard, LockError};
 use support::database::until;
 use support::time::{eventually, with_timeout};
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::*;
 

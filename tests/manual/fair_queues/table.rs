@@ -7,8 +7,9 @@ use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::with_timeout_after;
 
-use super::fleet::{Fleet, HIDES_REFUSAL, Host};
+use super::fleet::{DEPLOYED, Fleet, HIDES_REFUSAL, Host, INVALIDATES};
 use super::*;
+use crate::parcel::WORK_LIMIT;
 
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
@@ -91,7 +92,7 @@ async fn hopeless_job_repeats_until_it_is_deleted(fleet: Fleet, defect: &str) ->
 
     let delete = fleet.servers.database.execute("DELETE FROM job WHERE id = 1", &[]);
     assert_eq!(
-        with_timeout_after("that run to end", WRITE_LIMIT, delete).await?,
+        with_timeout_after("that run to end", WORK_LIMIT, delete).await?,
         1
     );
     assert_eq!(fleet.deployed().await?, [2, 3]);
@@ -143,7 +144,7 @@ async fn job_of_a_dead_host_runs_again(mut fleet: Fleet, die: fn(&Network)) -> R
     fleet.resume(3).await?;
     let row_is_free =
         fleet.servers.database.batch_execute("SELECT FROM job WHERE id = 3 FOR UPDATE");
-    with_timeout_after("its transaction to end", WRITE_LIMIT, row_is_free).await?;
+    with_timeout_after("its transaction to end", WORK_LIMIT, row_is_free).await?;
     assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
     assert_eq!(fleet.runs().await?, 11);
     Ok(())
@@ -183,4 +184,30 @@ async fn delete_cancels_a_queued_job_but_not_a_running_one() -> Result<()> {
     assert_eq!(tokio::try_join!(cancel("1"), finish)?, (0, ()));
     assert_eq!(fleet.deployed().await?, [1, 3]);
     Ok(())
+}
+
+/// An invalidation before the commit would miss the value that is loaded during the job.
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn job_invalidates_its_key_after_the_commit() -> Result<()> {
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    let connect = || Client::connect(fleet.servers.redis.url());
+    let (runner, reader) = (connect().await?, connect().await?);
+    DEPLOYED.get_or_init(|| runner.cache("deployed", 1).keyed());
+    let cache = reader.cache("deployed", 1);
+    let select = async || {
+        let rows = fleet.servers.database.query("SELECT FROM deployed", &[]).await?;
+        anyhow::Ok(!rows.is_empty())
+    };
+    let is_deployed = async || Ok(*cache.get("1", select()).await?);
+
+    fleet.pause(1).await?;
+    fleet.submit(1..=1).await?;
+    fleet.spoil(1, INVALIDATES).await?;
+    let pool = PgPool::connect(&fleet.servers.database_url).await?;
+    tokio::spawn(run_jobs(runner, pool, CancellationToken::new()));
+    fleet.servers.until_blocked(1).await?;
+    assert!(!is_deployed().await?);
+    fleet.resume(1).await?;
+    until("the new value", is_deployed).await
 }

@@ -1,195 +1,199 @@
-//! The ported service under faults, and the mistakes that its guide warns of.
+//! The ported service on Redis and PostgreSQL, and the mistakes that its guide warns of.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use lockwright::LockError;
+use support::database::{Servers, until};
+use support::time::with_timeout;
+use tokio::time::sleep;
 
-use anyhow::{Ok, Result};
-use futures_util::future::BoxFuture;
-use lockwright::{Client, LockError, TupleKey};
-use tokio::time::{sleep, timeout};
+use super::*;
+use crate::caching::fleet::{AFTER_UPDATE, AT_COMMIT, CachedRow, Fleet, finish};
+use crate::caching::writes::check_every_failure;
 
-use super::Stock;
-
-const SECOND: Duration = Duration::from_secs(1);
 const SHOP: &str = "shop";
+const SECOND: Duration = Duration::from_secs(1);
 
-type Key = TupleKey<(String, u64)>;
+impl CachedRow for Stock {
+    const SCHEMA: &str = "
+        CREATE TABLE lockwright_fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL);
+        CREATE TABLE stock AS SELECT 'shop' AS shop, 1::bigint AS item, 100::bigint AS count";
+    const TABLE: &str = "stock";
+    const SELECT: &str = "SELECT count::int FROM stock";
+    const LOCK: &str = "stock:shop:1";
+    const READS_THROUGH: bool = true;
 
-#[derive(Clone, Default)]
-pub struct Database {
-    rows: Arc<Mutex<HashMap<Key, i64>>>,
-    /// Runs at the start of the next update.
-    fault: Arc<Mutex<Option<BoxFuture<'static, Result<()>>>>>,
-}
-
-impl Database {
-    pub async fn select(&self, shop: &str, item: u64) -> Result<i64> {
-        Ok(*self.rows.lock().unwrap().entry(key(shop, item)).or_default())
+    fn create(client: &Client, pool: PgPool) -> Self {
+        Self::new(client, pool)
     }
 
-    /// Commits after a second, even if its caller has left.
-    pub async fn add(&self, shop: &str, item: u64, amount: i64) -> Result<()> {
-        let fault = self.fault.lock().unwrap().take();
-        if let Some(fault) = fault {
-            fault.await?;
-        }
-        let (rows, key) = (self.rows.clone(), key(shop, item));
-        let commit = tokio::spawn(async move {
-            sleep(SECOND).await;
-            *rows.lock().unwrap().entry(key).or_default() += amount;
-        });
-        Ok(commit.await?)
+    async fn read(self) -> Result<i32> {
+        Ok(self.count(SHOP.into(), 1).await?.try_into()?)
+    }
+
+    async fn add_20(self) -> Result<()> {
+        self.add(SHOP.into(), 1, 20).await
     }
 }
 
-fn key(shop: &str, item: u64) -> Key {
-    TupleKey((shop.to_owned(), item))
+fn key() -> TupleKey<(String, i64)> {
+    TupleKey((SHOP.to_owned(), 1))
 }
 
-struct Host {
-    client: Client,
-    stock: Stock,
+/// Returns two hosts that have read the count.
+async fn start() -> Result<Fleet<Stock>> {
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    assert_eq!(counts(&fleet).await?, [100, 100]);
+    Ok(fleet)
 }
 
-impl Host {
-    /// Returns two hosts that have cached item 1.
-    async fn pair() -> Result<[Self; 2]> {
-        let url = format!("memory://{}", fastrand::u64(..));
-        let database = Database::default();
-        let start = async || {
-            let client = Client::connect(&url).await?;
-            let stock = Stock::new(&client, database.clone());
-            assert_eq!(stock.count(SHOP.into(), 1).await?, 0);
-            Ok(Self { client, stock })
-        };
-        Ok([start().await?, start().await?])
-    }
-
-    /// Runs in a task, as a handler would.
-    async fn count(&self) -> Result<i64> {
-        let stock = self.stock.clone();
-        tokio::spawn(async move { stock.count(SHOP.into(), 1).await }).await?
-    }
-
-    fn add(&self) -> impl Future<Output = Result<()>> + Send {
-        self.stock.add(SHOP.into(), 1, 1)
-    }
+async fn counts(fleet: &Fleet<Stock>) -> Result<[i32; 2]> {
+    Ok([fleet.victim.price().await?, fleet.survivor.price().await?])
 }
 
-#[tokio::test(start_paused = true)]
-async fn concurrent_and_dropped_writes_reach_the_other_host() -> Result<()> {
-    let [one, other] = Host::pair().await?;
-    tokio::try_join!(one.add(), other.add())?;
-    assert_eq!((one.count().await?, other.count().await?), (2, 2));
-    assert!(timeout(SECOND / 2, one.add()).await.is_err());
-    assert_eq!(other.count().await?, 3);
-    Ok(())
-}
-
-#[cfg(feature = "guides")]
 #[test]
+#[ignore = "needs PostgreSQL and Redis"]
 fn other_host_reads_and_writes_after_every_failure() {
-    use support::failures::{Failure, run_each};
+    check_every_failure::<Stock>();
+}
 
-    run_each(&Failure::ALL, async |failure| {
-        tokio::time::pause();
-        let [one, other] = Host::pair().await?;
-        let faults = one.client.faults()?;
-        let fault = async move {
-            match failure {
-                Failure::HostIsKilled | Failure::HostGoesSilent => {
-                    faults.start_outage();
-                    std::future::pending().await
-                }
-                Failure::RedisRestarts => assert!(faults.lose_lock("stock:shop:1")),
-                Failure::DatabaseRefuses => anyhow::bail!("the update was refused"),
-                Failure::CallerHangsUp => {}
-                Failure::WorkFails
-                | Failure::WorkPanics
-                | Failure::WorkHangs
-                | Failure::WorkOutlastsLimit => failure.strike_work(super::QUERY_LIMIT).await?,
-            }
-            Ok(())
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn concurrent_writes_reach_the_other_host() -> Result<()> {
+    let fleet = start().await?;
+    tokio::try_join!(fleet.victim.write(), fleet.survivor.write())?;
+    assert_eq!(counts(&fleet).await?, [140, 140]);
+    Ok(())
+}
+
+/// The wait for a connection makes the write's limit end before its statement's. A lone `UPDATE`
+/// would then commit without the lock, and leave the count stale.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn update_that_is_blocked_when_its_write_ends_never_commits() -> Result<()> {
+    let fleet = start().await?;
+    let (pool, mut connections) = (&fleet.victim.pool, Vec::new());
+    for _ in 0..pool.options().get_max_connections() {
+        connections.push(pool.acquire().await?);
+    }
+    let write = fleet.victim.write();
+    let late_write = async {
+        let free_the_pool = async move {
+            sleep(4 * SECOND).await;
+            drop(connections);
         };
-        *one.stock.database.fault.lock().unwrap() = Some(Box::pin(fault));
-        let stock = one.stock.clone();
-        let caller = tokio::spawn(async move { stock.add(SHOP.into(), 1, 1).await });
-        if failure == Failure::CallerHangsUp {
-            sleep(SECOND / 2).await;
-            caller.abort();
-        }
-        assert!(!timeout(60 * SECOND, caller).await?.is_ok_and(|added| added.is_ok()));
-
-        let commits = matches!(failure, Failure::CallerHangsUp | Failure::RedisRestarts);
-        assert_eq!(other.count().await?, i64::from(commits));
-        timeout(60 * SECOND, other.add()).await??;
-        assert_eq!(other.count().await?, i64::from(commits) + 1);
-        Ok(())
-    });
+        tokio::join!(write, free_the_pool).0
+    };
+    let caller = fleet.block(AFTER_UPDATE, late_write).await?;
+    assert!(finish("the write", caller).await?.is_err());
+    assert_eq!(fleet.survivor.price().await?, 100);
+    fleet.unblock().await?;
+    assert_eq!(fleet.stored_price().await?, 100);
+    Ok(())
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn outage_fails_writes_but_not_reads() -> Result<()> {
-    let [one, other] = Host::pair().await?;
-    let plain = one.client.cache("plain", 1);
-    plain.get("a", async { Ok(()) }).await?;
-    one.client.faults()?.start_outage();
-    let error = one.add().await.unwrap_err().downcast()?;
-    assert!(matches!(error, LockError::Unavailable(_)));
-    assert_eq!(one.count().await?, 0);
-    assert!(plain.get("a", async { Ok(()) }).await.is_err());
-    one.client.faults()?.end_outage();
-    other.add().await?;
-    assert_eq!(one.count().await?, 1);
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn lost_lock_loses_no_update() -> Result<()> {
-    let [one, other] = Host::pair().await?;
-    let (first, second) = tokio::join!(one.add(), async {
-        sleep(SECOND / 2).await;
-        assert!(one.client.faults()?.lose_lock("stock:shop:1"));
-        other.add().await
-    });
-    second?;
+    let mut fleet = start().await?;
+    let network = fleet.route_only_locks().await?;
+    let plain = fleet.victim.client.cache("plain", 1);
+    let look_up = || plain.get("a", async { anyhow::Ok(()) });
+    look_up().await?;
+    network.kill();
+    let fails = async || Ok(look_up().await.is_err());
+    let (write, lookups) = tokio::join!(
+        finish("the write", fleet.victim.write()),
+        until("a lookup to fail", fails)
+    );
+    lookups?;
     assert!(matches!(
-        first.unwrap_err().downcast()?,
-        LockError::Interrupted { .. }
+        write.unwrap_err().downcast()?,
+        LockError::Unavailable(_)
     ));
-    assert_eq!(other.count().await?, 2);
+    assert_eq!(fleet.victim.price().await?, 100);
+
+    network.heal();
+    fleet.survivor.write().await?;
+    assert_eq!(fleet.victim.price().await?, 120);
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn invalidation_within_the_work_outlasts_an_outage() -> Result<()> {
+    let mut fleet = start().await?;
+    let network = fleet.route_only_locks().await?;
+    let Stock { counts, pool } = &fleet.victim.shop;
+    let write = fleet.victim.client.lock("import").transaction(pool, async |tx| {
+        query(ADD).bind(SHOP).bind(1).bind(20).execute(&mut **tx).await?;
+        network.kill();
+        anyhow::Ok(counts.invalidate_everywhere(&key()).await?)
+    });
+    finish("the write", write).await?;
+    assert_eq!(fleet.stored_price().await?, 120);
+    network.heal();
+    // Sooner than `max_idle` or `max_age` could drop the value.
+    until("the new count", async || {
+        Ok(fleet.survivor.price().await? == 120)
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn lost_lock_loses_no_update() -> Result<()> {
+    let fleet = start().await?;
+    let first = fleet.block(AT_COMMIT, fleet.victim.write()).await?;
+    let observer = &fleet.survivor.client;
+    observer.force_release(&observer.inspect(Stock::LOCK).await?[0]).await?;
+    let overlap = async {
+        fleet.servers.until_blocked(2).await?;
+        fleet.unblock().await
+    };
+    tokio::try_join!(fleet.survivor.write(), overlap)?;
+    with_timeout("the first write", first).await??;
+    assert_eq!(counts(&fleet).await?, [140, 140]);
+    Ok(())
+}
+
+/// The locks are in memory, so that a slow machine cannot make a lookup read through.
+async fn start_in_memory() -> Result<Fleet<Stock>> {
+    let mut fleet = Fleet::start(Servers::start().await?).await?;
+    fleet.use_memory_for_locks().await?;
+    assert_eq!(counts(&fleet).await?, [100, 100]);
+    Ok(fleet)
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn invalidate_and_clear_reach_only_one_host() -> Result<()> {
-    let [one, other] = Host::pair().await?;
-    let Stock { counts, database } = &one.stock;
-    database.add(SHOP, 1, 1).await?;
-    counts.invalidate(&key(SHOP, 1));
-    counts.clear();
-    assert_eq!((one.count().await?, other.count().await?), (1, 0));
-    counts.invalidate_everywhere(&key(SHOP, 1)).await?;
-    assert_eq!(other.count().await?, 1);
+    let fleet = start_in_memory().await?;
+    let cache = &fleet.victim.shop.counts;
+    fleet.servers.database.batch_execute("UPDATE stock SET count = 120").await?;
+    cache.invalidate(&key());
+    cache.clear();
+    assert_eq!(counts(&fleet).await?, [120, 100]);
+    cache.invalidate_everywhere(&key()).await?;
+    assert_eq!(counts(&fleet).await?, [120, 120]);
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
 async fn value_from_before_the_lookup_stays_stale() -> Result<()> {
-    let [one, other] = Host::pair().await?;
-    let earlier = one.stock.database.select(SHOP, 1).await?;
-    other.add().await?;
-    one.stock.counts.get(&key(SHOP, 1), async { Ok(earlier) }).await?;
-    assert_eq!((one.count().await?, other.count().await?), (0, 1));
+    let fleet = start_in_memory().await?;
+    let earlier = fleet.stored_price().await?.into();
+    fleet.survivor.write().await?;
+    fleet.victim.shop.counts.get(&key(), async { anyhow::Ok(earlier) }).await?;
+    assert_eq!(counts(&fleet).await?, [100, 120]);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn unchecked_guard_continues_beside_the_holder() -> Result<()> {
-    let [one, other] = Host::pair().await?;
-    let holder = one.client.lock("a").await?;
-    let _guard = other.client.lock("a").timeout(SECOND).lock().await;
+    let url = format!("memory://{}", fastrand::u64(..));
+    let (one, other) = (Client::connect(&url).await?, Client::connect(&url).await?);
+    let holder = one.lock("a").await?;
+    let _guard = other.lock("a").timeout(SECOND).lock().await;
     assert!(holder.is_held());
     Ok(())
 }

@@ -2,6 +2,4 @@
 
 mod from_moka;
 
-use from_moka::Database;
-
 extracted!("docs/migrating.md", rs_blocks);

@@ -189,6 +189,19 @@ async fn holder_reenters_during_an_outage_until_its_lease_ends() -> Result<()> {
     assert_interrupted(caller).await
 }
 
+/// Row of reentrancy.md: Redis is down
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn task_of_the_holders_client_keeps_waiting_during_an_outage() -> Result<()> {
+    let mut fleet = Fleet::start().await?;
+    fleet.holder = Client::connect(fleet.redis.url()).lease(Duration::from_secs(300)).await?;
+    let _caller = fleet.hold(pending()).await?;
+    fleet.redis.kill();
+    let error = descend(&fleet.holder, 1, ready(Ok(()))).await.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::TimedOut { .. }), "{error}");
+    Ok(())
+}
+
 /// Row of reentrancy.md: Redis fails over
 #[tokio::test]
 #[ignore = "needs Redis"]

@@ -5,14 +5,14 @@ use support::time::with_timeout;
 use super::deployment::{Deployment, Handlers, answer, hang_up, send, status};
 use super::*;
 
-/// Declares the tests `<check>::owning` and `<check>::borrowing` for an `async fn(Handlers)`.
+/// Declares the tests `<check>::transaction` and `<check>::borrowing` for an `async fn(Handlers)`.
 macro_rules! with_both_forms {
     ($check:ident) => {
         mod $check {
             #[tokio::test]
             #[ignore = "needs Redis and PostgreSQL"]
-            async fn owning() -> anyhow::Result<()> {
-                super::$check(super::Handlers::Owning).await
+            async fn transaction() -> anyhow::Result<()> {
+                super::$check(super::Handlers::Transaction).await
             }
 
             #[tokio::test]
@@ -79,20 +79,5 @@ async fn stopping_waits_for_a_write_whose_caller_has_hung_up(handlers: Handlers)
     deployment.resume_commits().await?;
     with_timeout("the host to stop", first.served).await??;
     assert_eq!(deployment.customers().await?, [1]);
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis and PostgreSQL"]
-async fn fence_rejects_an_earlier_holder() -> Result<()> {
-    let mut deployment = Deployment::start().await?;
-    for (token, is_accepted) in [(2, true), (2, true), (1, false), (3, true)] {
-        let transaction = deployment.servers.database.transaction().await?;
-        assert_eq!(
-            fence(&transaction, "seat:7", token).await.is_ok(),
-            is_accepted
-        );
-        transaction.commit().await?;
-    }
     Ok(())
 }

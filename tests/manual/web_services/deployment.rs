@@ -1,7 +1,5 @@
 //! Hosts of the guide's service on Redis and PostgreSQL, where a booking stops in its `COMMIT`.
 
-use std::sync::Arc;
-
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -14,10 +12,11 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
+use crate::writing_by_hand::seats;
 
 /// A commit of a booking waits for as long as the test holds advisory lock 1.
 const PAUSE_COMMITS: &str = "
-    CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql
+    CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
         AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
     CREATE CONSTRAINT TRIGGER pause AFTER INSERT ON booking INITIALLY DEFERRED
         FOR EACH ROW EXECUTE FUNCTION pause();
@@ -25,10 +24,10 @@ const PAUSE_COMMITS: &str = "
 
 pub const ROUTE: &str = "/seats/{seat}/{customer}";
 
-/// The two forms that the guide teaches.
+/// The form of this guide, and that of "Writing by hand".
 #[derive(Clone, Copy)]
 pub enum Handlers {
-    Owning,
+    Transaction,
     Borrowing,
 }
 
@@ -57,53 +56,36 @@ impl Host {
         Ok(Self { port, stop, served })
     }
 
-    pub async fn with(handlers: Handlers, url: String, pool: Pool) -> Result<Self> {
+    pub async fn with(handlers: Handlers, redis_url: &str, database_url: &str) -> Result<Self> {
         match handlers {
-            Handlers::Owning => {
+            Handlers::Transaction => {
+                let (url, pool) = (redis_url.to_owned(), PgPool::connect_lazy(database_url)?);
                 Self::start(async move |listener, stop| serve(&url, pool, listener, stop).await)
                     .await
             }
-            Handlers::Borrowing => {
-                let client = Client::connect(url).await?;
-                let seats = Seats {
-                    client: client.clone(),
-                    pool,
-                };
-                Self::with_guards(routes(seats), client).await
-            }
+            Handlers::Borrowing => seats::start(redis_url, database_url).await,
         }
     }
-
-    pub async fn with_guards(routes: Router, client: Client) -> Result<Self> {
-        Self::start(|listener, stop| serve_with_guards(routes, client, listener, stop)).await
-    }
-}
-
-pub(super) fn routes(seats: Seats) -> Router {
-    let book = async |State(seats): State<Arc<Seats>>, Path((seat, customer)): Path<(i64, i64)>| {
-        seats.book(seat, customer).await.unwrap_or_else(log_failure)
-    };
-    Router::new().route(ROUTE, put(book)).with_state(Arc::new(seats))
 }
 
 impl Deployment {
     pub async fn start() -> Result<Self> {
         let servers = Servers::start().await?;
-        create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
+        create_tables(
+            &servers.database,
+            &["writing.md", "writing-by-hand.md", "web-services.md"],
+        )
+        .await?;
         servers.database.batch_execute(PAUSE_COMMITS).await?;
         Ok(Self { servers })
     }
 
     pub async fn host(&self, handlers: Handlers) -> Result<Host> {
-        Host::with(handlers, self.redis_url(), self.pool()?).await
+        Host::with(handlers, &self.redis_url(), &self.servers.database_url).await
     }
 
     pub fn redis_url(&self) -> String {
         format!("{}?unavailable_after=60s", self.servers.redis.url())
-    }
-
-    pub fn pool(&self) -> Result<Pool> {
-        Pool::new(&self.servers.database_url)
     }
 
     /// Returns the connection of a request whose `COMMIT` has begun.

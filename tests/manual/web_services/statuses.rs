@@ -1,83 +1,83 @@
-//! The guide's handlers answer 503 only if the work has not started.
+//! The statuses of the guide's `write` that `forms` does not cause, and what it logs.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-
-use lockwright::LockError;
+use support::database::{Servers, create_tables, until};
 use support::logs;
-use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
 
+use super::deployment::Deployment;
 use super::*;
 
-const SECOND: Duration = Duration::from_secs(1);
-
-#[tokio::test(start_paused = true)]
-async fn every_charge_is_recorded() -> Result<()> {
-    let client = Client::connect("memory://").await?;
-    let (faults, recorded) = (client.faults()?, Arc::new(Mutex::new(Vec::new())));
-    let payment = |id| {
-        let recorded = recorded.clone();
-        pay(&client, id, id, async move |_| {
-            sleep(4 * SECOND).await;
-            recorded.lock().await.push(id);
-            Ok(StatusCode::OK)
-        })
-    };
-    let disturb = async {
-        sleep(SECOND / 2).await;
-        assert_eq!(payment(3).await, 503);
-        assert!(faults.lose_lock("order:2"));
-        faults.start_outage();
-        assert_eq!(timeout(SECOND / 100, payment(4)).await.unwrap(), 503);
-    };
-    let hang_up = timeout(SECOND, payment(1));
-    let (hung_up, lost, served, ()) = tokio::join!(hang_up, payment(2), payment(3), disturb);
-    assert!(hung_up.is_err());
-    assert_eq!([lost, served], [500, 200]);
-    sleep(SECOND).await;
-    let mut recorded = recorded.lock().await;
-    recorded.sort();
-    assert_eq!(*recorded, [1, 2, 3]);
-    Ok(())
+async fn start() -> Result<(Servers, PgPool)> {
+    let servers = Servers::start().await?;
+    create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
+    let pool = PgPool::connect(&servers.database_url).await?;
+    Ok((servers, pool))
 }
 
-/// The work breaks the guide's rule, and locks after the charge.
-#[tokio::test(start_paused = true)]
-async fn failure_of_a_nested_lock_is_not_taken_for_not_started() -> Result<()> {
-    let client = Client::connect("memory://").await?;
-    let (faults, ledger) = (client.faults()?, client.lock("ledger").fail_fast());
-    let charges = Arc::new(AtomicU32::new(0));
-    let charged = charges.clone();
-    let status = pay(&client, 1, 1, async move |_| {
-        charged.fetch_add(1, Relaxed);
-        faults.start_outage();
-        let error = ledger.call(async |_| Ok::<_, LockError>(())).await.unwrap_err();
-        assert!(error.is_retryable(), "{error}");
-        Err(error.into())
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn test_of_an_outage_passes() -> Result<()> {
+    let (_servers, pool) = start().await?;
+    write_does_not_start_during_an_outage(pool).await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn refusal_after_a_change_commits_that_change() -> Result<()> {
+    let ((servers, pool), client) = (start().await?, Client::connect("memory://").await?);
+    let status = write(client.lock("seat:7"), &pool, async |tx| {
+        insert_booking(tx, 7, 1).await?;
+        Ok(StatusCode::CONFLICT)
     });
-    assert_eq!(status.await, 500);
-    assert_eq!(charges.load(Relaxed), 1);
+    assert_eq!(status.await, 409);
+    assert_eq!(
+        servers.database.query("SELECT FROM booking", &[]).await?.len(),
+        1
+    );
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn failure_is_logged_once_even_if_the_caller_has_hung_up() -> Result<()> {
-    let client = Client::connect("memory://").await?;
-    for patience in [SECOND, 3 * SECOND] {
-        let _collecting = logs::collect();
-        let payment = pay(&client, 1, 1, async |_| {
-            sleep(2 * SECOND).await;
-            anyhow::bail!("charged, but not recorded")
-        });
-        let _ = timeout(patience, payment).await;
-        sleep(2 * SECOND).await;
-        let lines = logs::thread_lines().concat();
-        assert_eq!(
-            lines.matches("charged, but not recorded").count(),
-            1,
-            "{lines}"
-        );
+/// Nothing can make `book` panic, so this is its work with a panic added.
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn panic_rolls_back_and_reaches_the_handler() -> Result<()> {
+    let ((_servers, pool), client) = (start().await?, Client::connect("memory://").await?);
+    let (lock, own_pool) = (client.lock("seat:7"), pool.clone());
+    let handler = tokio::spawn(async move {
+        write(lock, &own_pool, async |tx| {
+            insert_booking(tx, 7, 1).await?;
+            panic!("the work has panicked")
+        })
+        .await
+    });
+    assert!(handler.await.unwrap_err().is_panic());
+    assert_eq!(book(State((client, pool)), Path((7, 2))).await, 200);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn failed_payment_is_logged_once_although_its_caller_has_hung_up() -> Result<()> {
+    let (deployment, client) = (
+        Deployment::start().await?,
+        Client::connect("memory://").await?,
+    );
+    let servers = &deployment.servers;
+    let pause_and_refuse = "ALTER TABLE booking ADD CONSTRAINT not_recorded
+        CHECK (pg_advisory_xact_lock_shared(1)::text <> '')";
+    servers.database.batch_execute(pause_and_refuse).await?;
+    let state = (
+        client.clone(),
+        PgPool::connect(&servers.database_url).await?,
+    );
+    let _collecting = logs::collect();
+    tokio::select! {
+        status = pay(State(state), Path((7, 1))) => panic!("{status}"),
+        blocked = servers.until_blocked(1) => blocked?,
     }
+    deployment.resume_commits().await?;
+    let count = || logs::thread_lines().iter().filter(|it| it.contains("not_recorded")).count();
+    until("the log", async || Ok(count() > 0)).await?;
+    client.close().await;
+    assert_eq!(count(), 1, "{:?}", logs::thread_lines());
     Ok(())
 }

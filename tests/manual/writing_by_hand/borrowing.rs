@@ -1,16 +1,19 @@
-//! The limits that the guide states for handlers that borrow, with real hang-ups.
+//! The limits that the page states for handlers that borrow, with real hang-ups.
 //!
 //! The handler here has no fence, so the number of bookings shows whether the lock has held.
 
 use std::sync::Arc;
 
+use axum::extract::Path;
 use axum::middleware::from_fn;
+use axum::routing::put;
 use support::database::until;
 use support::time::with_timeout;
 use tokio::sync::Notify;
 
-use super::deployment::{Deployment, Handlers, Host, ROUTE, hang_up, routes, send, status};
+use super::seats::{routes, serve};
 use super::*;
+use crate::web_services::deployment::{Deployment, Handlers, Host, ROUTE, hang_up, send, status};
 
 /// Waits for its lock without a `timeout`.
 async fn book_unfenced(
@@ -41,7 +44,10 @@ struct App {
 impl App {
     async fn new(deployment: &Deployment) -> Result<Self> {
         let client = Client::connect(deployment.redis_url()).await?;
-        let state = (client.clone(), deployment.pool()?);
+        let state = (
+            client.clone(),
+            create_pool(&deployment.servers.database_url)?,
+        );
         let routes = Router::new().route(ROUTE, put(book_unfenced)).with_state(state);
         Ok(Self { routes, client })
     }
@@ -72,7 +78,7 @@ impl App {
     }
 
     async fn serve_as_taught(self) -> Result<Host> {
-        Host::with_guards(self.routes, self.client).await
+        serve(self.routes, self.client).await
     }
 
     /// Adds no layer, and waits for no task.
@@ -201,7 +207,7 @@ async fn lock_timeout_ends_an_abandoned_request() -> Result<()> {
     let client = Client::connect(deployment.redis_url()).await?;
     let seats = Seats {
         client: client.clone(),
-        pool: deployment.pool()?,
+        pool: create_pool(&deployment.servers.database_url)?,
     };
     let started = Arc::new(Notify::new());
     let report = async |State(started): State<Arc<Notify>>, request: Request, next: Next| {
@@ -209,7 +215,7 @@ async fn lock_timeout_ends_an_abandoned_request() -> Result<()> {
         next.run(request).await
     };
     let routes = routes(seats).layer(from_fn_with_state(started.clone(), report));
-    let host = Host::with_guards(routes, client).await?;
+    let host = serve(routes, client).await?;
     let request = send(host.port, 1).await?;
     with_timeout("the request to start", started.notified()).await;
     drop((request, host.stop));
@@ -228,7 +234,7 @@ async fn panic_is_answered_with_500_and_releases_the_guard() -> Result<()> {
 
     let client = Client::connect("memory://").await?;
     let routes = Router::new().route(ROUTE, put(book)).with_state(client.clone());
-    let host = Host::with_guards(routes, client).await?;
+    let host = serve(routes, client).await?;
     for customer in [1, 2] {
         assert_eq!(status(&mut send(host.port, customer).await?).await?, 500);
     }

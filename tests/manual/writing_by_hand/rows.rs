@@ -1,41 +1,46 @@
-//! The guide's table of failures, with its write on Redis and PostgreSQL.
+//! The page's table of failures, with its writes on Redis and PostgreSQL.
 
 use std::sync::Arc;
 
 use lockwright::LockError;
-use support::database::{Servers, until, until_blocked};
+use support::database::{Servers, until};
 use support::failover::{Failover, Route};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::{with_timeout, with_timeout_after};
-use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 use tokio::time::error::Elapsed;
 use tokio_postgres::error::SqlState;
 
-use super::parcel::{Parcel, Shipping};
 use super::*;
+use crate::parcel::{LONG_LEASE, Parcel, SHORT_LEASE, Shipping};
 
-/// Outlasts every wait of a test, so that an expiry cannot pass for a release.
-const LONG_LEASE: Duration = Duration::from_secs(300);
-const SHORT_LEASE: Duration = Duration::from_secs(6);
-
-/// Row of writing.md: Redis loses the lock in a restart or failover
-/// Row of writing.md: The holder's host loses its power or network
-/// Row of writing.md: The process is killed
-/// Row of writing.md: The work hangs or outlasts its limit
-/// Row of writing.md: The work panics
-/// Row of writing.md: The work or a statement fails
-/// Row of writing.md: The caller hangs up
+/// Row of writing-by-hand.md: Redis loses the lock in a restart or failover
+/// Row of writing-by-hand.md: The holder's host loses its power or network
+/// Row of writing-by-hand.md: The process is killed
+/// Row of writing-by-hand.md: The work hangs or outlasts its limit
+/// Row of writing-by-hand.md: The work panics
+/// Row of writing-by-hand.md: The work or a statement fails
+/// Row of writing-by-hand.md: The caller hangs up
 #[test]
 #[ignore = "needs Redis and PostgreSQL"]
 fn parcel_is_shipped_after_every_failure() {
+    check_every_failure(Form::Plain);
+}
+
+#[test]
+#[ignore = "needs Redis and PostgreSQL"]
+fn job_ships_its_parcel_after_every_failure() {
+    check_every_failure(Form::Job);
+}
+
+fn check_every_failure(form: Form) {
     let postgres = Arc::new(Service::postgres());
     run_each(&Failure::ALL, async |failure| {
         let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
         let lease = if host_dies { SHORT_LEASE } else { LONG_LEASE };
-        let mut case = Case::start(&postgres, lease).await?;
+        let mut case = Case::start(&postgres, form, lease).await?;
         match failure {
             Failure::WorkFails => {
                 let error = case.work_ends_with(failure).await??.unwrap_err();
@@ -49,8 +54,7 @@ fn parcel_is_shipped_after_every_failure() {
             }
             Failure::CallerHangsUp => case.caller_hangs_up().await?,
             Failure::HostIsKilled => {
-                // Only the end of the connection can then cause the rollback.
-                case.pool.0.options("-c idle_in_transaction_session_timeout=0");
+                case.parcel.lift_idle_timeout().await?;
                 case.host_dies(Network::kill).await?;
             }
             Failure::HostGoesSilent => case.host_dies(Network::go_silent).await?,
@@ -60,72 +64,56 @@ fn parcel_is_shipped_after_every_failure() {
         assert!(case.parcel.is_shipped().await?);
 
         // The first host works again with the same pool, and a repeated write is harmless.
-        let calls = case.parcel.courier_calls();
+        let calls = case.parcel.step_runs();
         case.servers.network.heal();
         until("the first host to write", async || {
             Ok(case.ship().await.is_ok())
         })
         .await?;
-        assert_eq!(case.parcel.courier_calls(), calls);
+        assert_eq!(case.parcel.step_runs(), calls);
         Ok(())
     });
 }
 
-/// Row of writing.md: Redis is unreachable
+/// Row of writing-by-hand.md: Redis is unreachable
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn outage_fails_a_new_write_and_delays_the_result_of_a_running_one() -> Result<()> {
     let postgres = Arc::new(Service::postgres());
-    let mut case = Case::start(&postgres, LONG_LEASE).await?;
+    let mut case = Case::start(&postgres, Form::Plain, LONG_LEASE).await?;
     let next = Parcel::create(&postgres).await?;
     let Shipping { caller, reply } = case.start_shipping().await;
     case.servers.redis.kill();
     drop(reply);
     until("the commit", async || case.parcel.is_shipped().await).await?;
 
-    let (write, unavailable_after) = (next.ship(&case.other), Duration::from_secs(10));
+    let host = Host::new(case.other.client.clone(), &next.url)?;
+    let (write, unavailable_after) = (host.ship(Form::Plain, next.id), Duration::from_secs(10));
     let error = with_timeout_after("the new write", unavailable_after, write).await.unwrap_err();
     assert!(matches!(error.downcast()?, LockError::Unavailable(_)));
-    assert_eq!(next.courier_calls(), 0);
+    assert_eq!(next.step_runs(), 0);
     assert!(!caller.is_finished());
     case.servers.redis.restart();
     assert_interrupted(with_timeout("the running write", caller).await?)
 }
 
-/// Row of writing.md: Redis loses the lock in a restart or failover
+/// Row of writing-by-hand.md: Redis loses the lock in a restart or failover
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn holder_on_the_new_primary_waits_at_the_fence() -> Result<()> {
     let postgres = Service::postgres();
     let parcel = Parcel::create(&postgres).await?;
     let mut redis = Failover::start(Route::Sentinel).await;
-    let first = Client::connect(redis.url()).lease(LONG_LEASE).await?;
-    let second = Client::connect(redis.promote().await).await?;
-    let Shipping { caller, reply } = parcel.start_shipping(&first, &Pool::new(&parcel.url)?).await;
+    let first = Host::new(
+        Client::connect(redis.url()).lease(LONG_LEASE).await?,
+        &parcel.url,
+    )?;
+    let second = Host::connect(&redis.promote().await, &parcel.url).await?;
+    let Shipping { caller, reply } =
+        parcel.start_shipping(first.ship(Form::Plain, parcel.id)).await;
     redis.finish();
-    overlap_at_the_fence(&parcel, &second, reply).await?;
+    parcel.overlap_at_the_fence(second.ship(Form::Plain, parcel.id), reply).await?;
     assert_interrupted(with_timeout("the first write", caller).await?)
-}
-
-/// Lets the first write, which awaits `reply`, commit once that of `second` waits at the fence.
-async fn overlap_at_the_fence(
-    parcel: &Parcel,
-    second: &Client,
-    reply: oneshot::Sender<Failure>,
-) -> Result<()> {
-    assert!(!parcel.is_shipped().await?);
-    let overlap = async {
-        until_blocked(&parcel.database, 1).await?;
-        let at_fence = "SELECT FROM pg_stat_activity WHERE datname = current_database()
-            AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO fence%'";
-        parcel.database.query_one(at_fence, &[]).await?;
-        drop(reply);
-        Ok(())
-    };
-    tokio::try_join!(with_timeout("the retry", parcel.ship(second)), overlap)?;
-    assert!(parcel.is_shipped().await?);
-    assert_eq!(parcel.courier_calls(), 1);
-    Ok(())
 }
 
 fn assert_interrupted(result: Result<()>) -> Result<()> {
@@ -134,38 +122,39 @@ fn assert_interrupted(result: Result<()>) -> Result<()> {
     Ok(())
 }
 
-/// The host that fails has `client` and `pool`.
 struct Case {
+    form: Form,
     parcel: Parcel,
-    client: Client,
-    pool: Pool,
-    other: Client,
+    /// Reaches both servers through the network that can fail.
+    host: Host,
+    other: Host,
     servers: Servers,
 }
 
 impl Case {
-    async fn start(postgres: &Arc<Service>, lease: Duration) -> Result<Self> {
+    async fn start(postgres: &Arc<Service>, form: Form, lease: Duration) -> Result<Self> {
         let mut servers = Servers::start_on(postgres).await?;
+        let client = Client::connect(servers.routed_redis_url()).lease(lease).await?;
         Ok(Self {
+            form,
             parcel: Parcel::create_in(servers.database_url.clone()).await?,
-            client: Client::connect(servers.routed_redis_url()).lease(lease).await?,
-            pool: Pool::new(&servers.routed_database_url())?,
-            other: Client::connect(servers.redis.url()).await?,
+            host: Host::new(client, &servers.routed_database_url())?,
+            other: Host::connect(&servers.redis.url(), &servers.database_url).await?,
             servers,
         })
     }
 
-    async fn ship(&self) -> Result<()> {
-        ship(&self.client, self.pool.clone(), self.parcel.id).await
+    fn ship(&self) -> BoxFuture<'static, Result<()>> {
+        self.host.ship(self.form, self.parcel.id)
     }
 
     async fn start_shipping(&self) -> Shipping {
-        self.parcel.start_shipping(&self.client, &self.pool).await
+        self.parcel.start_shipping(self.ship()).await
     }
 
     async fn retry_elsewhere(&self) -> Result<()> {
         assert!(!self.parcel.is_shipped().await?);
-        with_timeout("the retry", self.parcel.ship(&self.other)).await
+        with_timeout("the retry", self.other.ship(self.form, self.parcel.id)).await
     }
 
     /// Returns how the caller's task has ended.
@@ -174,28 +163,28 @@ impl Case {
         reply.send(failure).expect("the write is waiting");
         let result = with_timeout_after("the write", WRITE_LIMIT, caller).await;
         self.retry_elsewhere().await?;
-        assert_eq!(self.parcel.courier_calls(), 2);
+        assert_eq!(self.parcel.step_runs(), 2);
         Ok(result)
     }
 
     async fn caller_hangs_up(&self) -> Result<()> {
         let name = self.parcel.lock_name();
-        let holder = self.other.lock(&name).await?;
-        let is_queued = async || Ok(!self.other.inspect(&name).await?[0].waiters.is_empty());
+        let holder = self.other.client.lock(&name).await?;
+        let is_queued = async || Ok(!self.other.client.inspect(&name).await?[0].waiters.is_empty());
         tokio::select! {
             result = self.ship() => panic!("{result:?}"),
             queued = until("the write to queue", is_queued) => queued?,
         }
         until("the waiter to leave", async || Ok(!is_queued().await?)).await?;
         holder.unlock().await?;
-        assert_eq!(self.parcel.courier_calls(), 0);
+        assert_eq!(self.parcel.step_runs(), 0);
 
         let Shipping { caller, reply } = self.start_shipping().await;
         caller.abort();
         assert!(caller.await.unwrap_err().is_cancelled());
-        assert!(self.other.lock(&name).try_lock().await?.is_none());
+        assert!(self.other.client.lock(&name).try_lock().await?.is_none());
         drop(reply);
-        with_timeout("the release", self.other.lock(&name).lock())
+        with_timeout("the release", self.other.client.lock(&name).lock())
             .await?
             .unlock()
             .await?;
@@ -207,27 +196,27 @@ impl Case {
         let Shipping { caller, reply } = self.start_shipping().await;
         cut_off(&self.servers.network);
         drop(reply);
-        let lock = self.other.lock(self.parcel.lock_name());
+        let lock = self.other.client.lock(self.parcel.lock_name());
         let guard = with_timeout_after("the expiry", SHORT_LEASE, lock.lock()).await?;
         assert!(before_grant.elapsed() >= SHORT_LEASE.mul_f64(0.99)); // allows for drift
         guard.unlock().await?;
 
         // Unlike the default lease, this one ends before the idle timeout.
-        let open = "SELECT FROM pg_stat_activity
-            WHERE datname = current_database() AND state = 'idle in transaction'";
-        let has_ended = async || Ok(self.parcel.database.query(open, &[]).await?.is_empty());
         assert!(with_timeout_after("the write", WRITE_LIMIT, caller).await?.is_err());
-        until("the rollback", has_ended).await?;
+        self.parcel.until_no_transaction_is_open().await?;
         self.retry_elsewhere().await?;
-        assert_eq!(self.parcel.courier_calls(), 2);
+        assert_eq!(self.parcel.step_runs(), 2);
         Ok(())
     }
 
     async fn redis_restarts(&mut self) -> Result<()> {
         let Shipping { caller, reply } = self.start_shipping().await;
         self.servers.redis.restart();
-        self.other = Client::connect(self.servers.redis.url()).await?; // has no backoff to wait for
-        overlap_at_the_fence(&self.parcel, &self.other, reply).await?;
+        // A new client has no backoff to wait for.
+        let second = Host::connect(&self.servers.redis.url(), &self.servers.database_url).await?;
+        self.parcel
+            .overlap_at_the_fence(second.ship(self.form, self.parcel.id), reply)
+            .await?;
         assert_interrupted(with_timeout("the first write", caller).await?)
     }
 

@@ -5,10 +5,9 @@ use std::future::pending;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use http::StatusCode;
 use lockwright::{Client, Lock};
 use tokio_util::task::TaskTracker;
 
@@ -162,7 +161,7 @@ pub fn taught() -> Vec<Form> {
     .collect()
 }
 
-/// The guard of "Handlers that borrow". `web_services` runs that section's own code, on axum.
+/// The guard of "Handlers that borrow". `writing_by_hand` runs that section's own code, on axum.
 async fn write_under_guard(call: &Call) -> Result<()> {
     let guard = call.lock().timeout(Duration::from_secs(2)).fail_fast().await?;
     call.invoices.clone().job().await?;
@@ -173,10 +172,8 @@ fn writes_in_guides() -> Vec<Form> {
     use Shape::OneWrite;
     vec![
         Form::new("handler", OneWrite, |call| async move {
-            let lock = call.lock();
-            let work = async move |_| call.invoices.job().await.map(|()| StatusCode::OK);
-            ensure!(taught::write(lock, work).await == StatusCode::OK);
-            Ok(())
+            let guard = call.lock().timeout(Duration::from_secs(2)).fail_fast().await?;
+            guard.call_to_completion(|_| call.invoices.job()).await
         })
         .takes_lock()
         .leaves_receipt(),

@@ -4,7 +4,6 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
-use http::StatusCode;
 use lockwright::{Client, Held, Lock, RwLock};
 use tokio::time::timeout;
 
@@ -21,11 +20,7 @@ extracted!(
     in_queue,
     in_pool
 );
-extracted!("docs/web-services.md", write, log_failure);
 extracted!("src/locks/cache/cached.rs", count_down);
-
-/// Replaces the guide's limit, so that a write can outlast a lease.
-const WRITE_LIMIT: Duration = super::SCENARIO_LIMIT;
 
 /// Replaces the library's function, so that a test may run across the full hour.
 fn current_slot(_period: Duration) -> Result<SystemTime> {

@@ -1,0 +1,151 @@
+//! The guide's three ways to protect what a write changes, and its advice on idle values.
+
+use client_support::clients::wait_for_waiters;
+use lockwright::LockError;
+use support::database::{Servers, until};
+use support::server::Server;
+use support::service::Service;
+use support::time::with_timeout;
+use tokio::time::{self, sleep};
+
+use super::*;
+use crate::parcel::{Parcel, Shipping};
+
+struct Case {
+    parcel: Parcel,
+    writer: Host,
+    other: Host,
+    servers: Servers,
+}
+
+impl Case {
+    async fn start() -> Result<Self> {
+        let servers = Servers::start().await?;
+        let redis_url = servers.redis.url();
+        Ok(Self {
+            parcel: Parcel::create_in(servers.database_url.clone()).await?,
+            writer: Host::connect(&redis_url, &servers.database_url).await?,
+            other: Host::connect(&redis_url, &servers.database_url).await?,
+            servers,
+        })
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn key_that_is_locked_first_keeps_lookups_out_until_the_commit() -> Result<()> {
+    let Case {
+        parcel,
+        writer,
+        other,
+        ..
+    } = &Case::start().await?;
+    assert_eq!(other.parcels.is_shipped(parcel.id).await?, Some(false));
+    let caller = parcel.start_committing(writer.ship(Form::Cached, parcel.id)).await?;
+    let (mut lookup, key) = (
+        Box::pin(other.parcels.is_shipped(parcel.id)),
+        parcel.lock_name(),
+    );
+    tokio::select! {
+        shipped = &mut lookup => panic!("cached {shipped:?} before the commit"),
+        () = wait_for_waiters(&other.client, &key, 1) => {}
+    }
+    parcel.resume_commit().await?;
+    assert_eq!(with_timeout("the lookup", lookup).await?, Some(true));
+    with_timeout("the write", caller).await?
+}
+
+/// An invalidation before the commit would miss this value.
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn discovered_key_is_invalidated_after_the_commit() -> Result<()> {
+    let Case {
+        parcel,
+        writer,
+        other,
+        ..
+    } = &Case::start().await?;
+    let caller = parcel.start_committing(writer.ship(Form::Discovered, parcel.id)).await?;
+    assert_eq!(other.parcels.is_shipped(parcel.id).await?, Some(false));
+    parcel.resume_commit().await?;
+    with_timeout("the write", caller).await??;
+    assert_eq!(other.parcels.is_shipped(parcel.id).await?, Some(true));
+    Ok(())
+}
+
+/// Without `FOR UPDATE`, both trucks would choose the first parcel, and leave the second.
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn discovered_row_goes_to_one_of_two_locks() -> Result<()> {
+    let Case {
+        parcel,
+        writer,
+        other,
+        servers,
+    } = &Case::start().await?;
+    parcel.execute("INSERT INTO parcel SELECT id + 1, false FROM parcel").await?;
+    let Shipping { caller, reply } =
+        parcel.start_shipping(writer.ship(Form::Discovered, parcel.id)).await;
+    let second_truck = other.client.lock("second truck");
+    let overlap = async { servers.until_blocked(1).await.map(|()| drop(reply)) };
+    tokio::try_join!(other.parcels.ship_next(&second_truck), overlap)?;
+    with_timeout("the first truck", caller).await??;
+    assert!(
+        parcel
+            .database
+            .query("SELECT FROM parcel WHERE NOT shipped", &[])
+            .await?
+            .is_empty()
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn further_lock_and_second_transaction_are_refused() -> Result<()> {
+    let Case { parcel, writer, .. } = &Case::start().await?;
+    let (truck, parcels) = (writer.client.lock("truck"), &writer.parcels);
+    let write = truck.transaction(&parcels.pool, async |tx| {
+        let key = parcels.shipped.write(&parcel.id).lock().await;
+        assert!(matches!(key, Err(LockError::Refused(_))), "{key:?}");
+        let nested = Box::pin(parcels.ship_next(&truck)).await.unwrap_err().downcast()?;
+        assert!(matches!(nested, LockError::Refused(_)), "{nested}");
+        truck.call(|_| mark_shipped(tx, parcel.id)).await
+    });
+    write.await?;
+    assert!(parcel.is_shipped().await?);
+    Ok(())
+}
+
+/// The locks are in memory, so that their leases follow the paused clock.
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn unused_value_gives_up_its_lock() -> Result<()> {
+    let postgres = Service::postgres();
+    let parcel = Parcel::create(&postgres).await?;
+    let host = Host::connect("memory://", &parcel.url).await?;
+    host.parcels.is_shipped(parcel.id).await?;
+    let key = host.client.lock(parcel.lock_name());
+    assert!(key.is_locked().await?);
+    time::pause();
+    sleep(Duration::from_secs(600)).await;
+    assert!(!key.is_locked().await?);
+    Ok(())
+}
+
+/// The same on Redis, with a shorter age than the guide's.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn expired_value_keeps_its_lock_without_max_idle() -> Result<()> {
+    let (redis, age) = (Server::start(), Duration::from_millis(100));
+    let client = Client::connect(redis.url()).await?;
+    let expiring = client.cache::<bool>("expiring", 10).max_age(age);
+    let taught = client.cache::<bool>("taught", 10).max_age(age).max_idle(age);
+    for cache in [&expiring, &taught] {
+        cache.get_with("7", || async { anyhow::Ok(false) }).await?;
+    }
+    let is_released = async || Ok(!client.lock("taught:7").is_locked().await?);
+    until("the release", is_released).await?;
+    assert!(client.lock("expiring:7").is_locked().await?);
+    Ok(())
+}
