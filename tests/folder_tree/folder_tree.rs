@@ -46,7 +46,7 @@ struct Fleet {
     /// The test's own connections, which have no timeouts.
     control: PgPool,
     database_url: String,
-    database: Arc<Service>,
+    _database: Arc<Service>,
     redis: Server,
 }
 
@@ -71,7 +71,7 @@ impl Fleet {
             observer: connect().await?,
             control: PgPool::connect(&database_url).await?,
             database_url,
-            database,
+            _database: database,
             redis,
         };
         raw_sql(SCHEMA).execute(&fleet.control).await?;

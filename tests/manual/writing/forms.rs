@@ -1,5 +1,7 @@
 //! The guide's three ways to protect what a write changes, and its advice on idle values.
 
+use std::time::SystemTime;
+
 use client_support::clients::wait_for_waiters;
 use lockwright::LockError;
 use support::database::{Servers, until};
@@ -114,6 +116,26 @@ async fn further_lock_and_second_transaction_are_refused() -> Result<()> {
     });
     write.await?;
     assert!(parcel.is_shipped().await?);
+    Ok(())
+}
+
+/// As "Scheduled jobs" and the recipes advise.
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn transaction_within_a_scheduled_job_runs_once_for_its_slot() -> Result<()> {
+    let case = Case::start().await?;
+    let slot = SystemTime::now();
+    let run_on = |host: &Host| {
+        let lock = host.client.lock(case.parcel.lock_name());
+        let job = host.ship(Form::Plain, case.parcel.id);
+        lock.call_to_completion({
+            let lock = lock.clone();
+            move |_| lock.call_once(slot, |_| job)
+        })
+    };
+    assert_eq!(run_on(&case.writer).await?, Some(()));
+    assert!(case.parcel.is_shipped().await?);
+    assert_eq!(run_on(&case.other).await?, None);
     Ok(())
 }
 
