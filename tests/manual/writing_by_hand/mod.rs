@@ -3,7 +3,6 @@
 mod borrowing;
 mod caches;
 mod cancelled_begin;
-#[cfg(feature = "mysql")]
 mod mysql;
 mod rows;
 mod rules;
