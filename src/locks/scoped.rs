@@ -137,7 +137,8 @@ impl Lock {
     /// Acquires the lock within `limit`, runs `work`, and releases the lock.
     ///
     /// The call's state and the future of its work share one allocation, which keeps both out of the
-    /// caller's future. Not inlined, because that allocation is filled from the stack.
+    /// caller's future. A future above [`MAX_INLINE_WORK`] leaves its room there unused. Not inlined,
+    /// because that allocation is filled from the stack.
     #[inline(never)]
     pub(super) fn run_scoped<F, Fut, T, R>(
         &self,
