@@ -57,6 +57,22 @@ async fn key_that_is_locked_first_keeps_lookups_out_until_the_commit() -> Result
     with_timeout("the write", caller).await?
 }
 
+/// The remedy for a write that calls another service within a job, whose lock a task could not re-enter.
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn transaction_within_call_to_completion_survives_its_job() -> Result<()> {
+    let Case { parcel, writer, .. } = &Case::start().await?;
+    let lock = writer.client.lock(parcel.lock_name());
+    let write = writer.ship(Form::Plain, parcel.id);
+    let job = lock.clone().call(move |_| lock.call_to_completion(|_| write));
+    let Shipping { caller, reply } = parcel.start_shipping(job).await;
+    caller.abort();
+    assert!(caller.await.unwrap_err().is_cancelled());
+    assert!(!reply.is_closed(), "the write was cancelled");
+    drop(reply);
+    until("the commit", async || parcel.is_shipped().await).await
+}
+
 /// An invalidation before the commit would miss this value.
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]

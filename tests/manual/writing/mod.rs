@@ -46,7 +46,7 @@ impl Host {
             Form::Discovered => {
                 async move { parcels.ship_next(&client.lock("truck")).await }.boxed()
             }
-            Form::InTask => ship_in_task(client, parcels.pool, id).boxed(),
+            Form::InTask => ship_in_task(parcels, id).boxed(),
         }
     }
 }

@@ -51,7 +51,7 @@ fn check_every_failure(form: Form) {
         let lease = if host_dies { SHORT_LEASE } else { LONG_LEASE };
         let mut case = Case::start(&postgres, form, lease).await?;
         let (reader, id) = (case.other.parcels.clone(), case.parcel.id);
-        let is_cached = matches!(form, Form::Cached | Form::Discovered);
+        let is_cached = form != Form::Plain;
         if is_cached {
             assert_eq!(reader.is_shipped(id).await?, Some(false));
         }
