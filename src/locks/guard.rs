@@ -289,9 +289,12 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// * [`LockError::Lost`] if the write lock was already lost.
     /// * [`LockError::Refused`] if the guard is not from an [`RwLock`](crate::RwLock), and on etcd
     ///   and ZooKeeper. The guard is unchanged.
+    /// * [`LockError::Lost`] if the write lock was lost, or the backend did not grant the read lock.
+    /// * [`LockError::Unavailable`] if the backend could not be reached.
+    ///
+    /// After either of the last two, the guard is at most a read guard, even if it is still held.
     ///
     /// # Cancel safety
     ///

@@ -91,7 +91,10 @@ impl Worker {
             let mut attempt = self.random_attempt(index);
             if let Some(guard) = attempt.acquire().await {
                 let mut guard = self.critical_section(&attempt, guard).await;
-                if attempt.kind == Kind::Write && guard.downgrade().await.is_ok() {
+                // Unless it is refused, a downgrade leaves a reader even if it fails.
+                if attempt.kind == Kind::Write
+                    && !matches!(guard.downgrade().await, Err(LockError::Refused(_)))
+                {
                     attempt.share.permits = 1;
                     guard = self.continue_section(&attempt, guard).await;
                 }
