@@ -200,8 +200,8 @@ impl Attempt {
         self.caller
             .check_bound(self.step.targets[0].name, self.started, self.step.bound);
         let single_attempt = (self.step.style == Style::TryCall).then_some(Duration::ZERO);
-        let was_paused = matches!(self.caller.world.fault, Some(Fault::Pause(_)));
-        if let Some(limit) = single_attempt.or(self.step.timeout).filter(|_| !was_paused) {
+        if let Some(limit) = single_attempt.or(self.step.timeout).filter(|_| !self.may_be_paused())
+        {
             let waited = self.started.elapsed();
             let is_kept = waited <= limit.max(SECOND) + TIMEOUT_ALLOWANCE;
             let detail = || format!("{:?} waited {waited:?}", self.step);
@@ -210,6 +210,14 @@ impl Attempt {
         if self.step.fails_fast {
             self.check_that_no_outage_was_awaited();
         }
+    }
+
+    /// An acquire that is not polled cannot return. A load is paused once an outage has outlasted the
+    /// cache's lease.
+    fn may_be_paused(&self) -> bool {
+        let caller = &self.caller;
+        matches!(caller.world.fault, Some(Fault::Pause(_)))
+            || (caller.in_load_since.is_some() && caller.world.state(caller.client).is_impaired)
     }
 
     fn check_that_no_outage_was_awaited(&self) {

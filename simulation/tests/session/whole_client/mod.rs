@@ -176,6 +176,13 @@ fn cache_that_a_late_load_creates_frees_its_idle_entries() {
     run(seed, &generate_ported(seed)).unwrap();
 }
 
+/// A partition outlasts the cache's lease, which pauses a load within its `try_call`.
+#[test]
+fn paused_load_may_exceed_the_timeout_of_its_lock() {
+    let seed = 16251287920517;
+    run(seed, &generate_ported(seed)).unwrap();
+}
+
 /// Other applications never let the server rest, so the releases of 60 entries outlast a lease.
 #[test]
 fn dropped_cache_is_released_once_the_server_has_time() {
