@@ -30,3 +30,10 @@ groups:
         annotations:
           summary: "{{ $labels.job }} lost locks that the backend has no record of"
           description: "The backend lost data, or the locks were released by force. Holders may have overlapped."
+
+      - alert: JobsKeepFailing
+        expr: sum by (job) (increase(lockwright_jobs_total{outcome="failed"}[10m])) > 0
+        for: 15m
+        annotations:
+          summary: "{{ $labels.job }} has a job that keeps failing"
+          description: "A runner has been retrying for at least five minutes. The warning `the job has not completed` names the lock and the cause."

@@ -43,6 +43,8 @@ fn child_can_use_new_clients_and_leaves_its_parents_locks() {
         );
         let both = block_on(parents_client.lock_all(["a", "b"]).lock());
         assert!(matches!(both, Err(LockError::Refused(_))), "{both:?}");
+        let runner = parents_client.lock("a").spawn_loop(LEASE, async |_| anyhow::Ok(false));
+        assert!(matches!(runner, Err(LockError::Refused(_))), "{runner:?}");
         block_on(guard.unlock()).unwrap();
         block_on(parents_client.close());
         drop(parents_client);

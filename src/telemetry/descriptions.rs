@@ -30,6 +30,10 @@ pub fn describe_metrics() {
         "lockwright_takeovers_total",
         "Locks that a waiter got because the lease of their holder expired"
     );
+    describe_counter!("lockwright_jobs_total", "Runs of job runners, by outcome");
+    for outcome in ["succeeded", "failed"] {
+        counter!("lockwright_jobs_total", "outcome" => outcome).increment(0);
+    }
     for reason in [
         LossReason::Expired,
         LossReason::MaxHold,

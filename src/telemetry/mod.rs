@@ -5,6 +5,7 @@
 mod connection;
 #[cfg(feature = "metrics")]
 mod descriptions;
+mod jobs;
 mod spans;
 mod throttled;
 mod window;
@@ -18,6 +19,7 @@ use tracing::{info, warn};
 pub use connection::*;
 #[cfg(feature = "metrics")]
 pub use descriptions::describe_metrics;
+pub use jobs::JobLog;
 pub use spans::{HoldSpan, WaitOutcome, WaitSpan};
 pub use throttled::{DeadlockLog, FailureLog, RefreshLog, SkipLog, WARNING_INTERVAL};
 pub use window::{WindowLoad, WindowMonitor};

@@ -19,6 +19,7 @@ mod nested_guards;
 mod progress;
 mod public_types;
 mod recursion;
+mod runners;
 mod runtime;
 mod slot_limits;
 mod to_completion;

@@ -25,7 +25,7 @@ fn promtool_accepts_the_dashboard_and_alerts() -> Result {
     )?;
     for (path, count) in [
         (file.path(), rules.len()),
-        ("deploy/alerts.yml".as_ref(), 5),
+        ("deploy/alerts.yml".as_ref(), 6),
     ] {
         let output = std::process::Command::new("promtool")
             .args(["check", "rules"])

@@ -283,7 +283,11 @@ impl Slot {
         }
     }
 
-    async fn run<Fut, T, E>(self, held: Held, work: impl FnOnce(Held) -> Fut) -> Result<T, E>
+    pub(super) async fn run<Fut, T, E>(
+        self,
+        held: Held,
+        work: impl FnOnce(Held) -> Fut,
+    ) -> Result<T, E>
     where
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,

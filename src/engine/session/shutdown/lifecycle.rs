@@ -39,6 +39,7 @@ pub struct Lifecycle {
     running: Mutex<Vec<Weak<dyn LeaveToExpire>>>,
     /// Each piece of work has a receiver.
     drained: watch::Sender<()>,
+    closing: Notify,
     closed: Notify,
 }
 
@@ -60,6 +61,7 @@ impl Lifecycle {
             stage: AtomicU8::new(Stage::Open as u8),
             running: Mutex::default(),
             drained: watch::Sender::default(),
+            closing: Notify::new(),
             closed: Notify::new(),
         })
     }
@@ -113,6 +115,7 @@ impl Lifecycle {
         }
         let previous = self.stage.fetch_max(stage as u8, SeqCst);
         drop(running);
+        self.closing.notify_waiters();
         if stage == Stage::Closed {
             self.closed.notify_waiters();
         }
@@ -122,6 +125,14 @@ impl Lifecycle {
     /// Completes when no uncancellable work is running.
     pub(super) async fn drained(&self) {
         self.drained.closed().await;
+    }
+
+    /// Completes when `close` has begun.
+    pub async fn closing(&self) {
+        let closing = self.closing.notified();
+        if !self.is_closing() {
+            closing.await;
+        }
     }
 
     pub async fn closed(&self) {

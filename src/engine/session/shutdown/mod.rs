@@ -9,8 +9,9 @@ pub mod lifecycle;
 use std::sync::Arc;
 
 use self::exit::Exit;
-use self::lifecycle::{Lifecycle, Stage};
+use self::lifecycle::{Lifecycle, Origin, Stage};
 use super::Session;
+use super::link::Location;
 use super::release::deferred;
 use super::ticket::Ticket;
 use crate::error::LockError;
@@ -46,6 +47,16 @@ impl Shutdown {
     /// Returns whether the client was closed by the shutdown of its runtime.
     pub fn is_runtime_gone(&self) -> bool {
         self.exit.is_runtime_gone()
+    }
+}
+
+impl Session {
+    /// Fails if a task that runs until `close` would end at once, or would never be polled.
+    pub fn ensure_can_spawn(&self) -> Result<(), LockError> {
+        if self.link.locate_caller() == Location::ForkedChild {
+            self.link.ensure_usable(Location::ForkedChild)?;
+        }
+        self.shutdown.lifecycle.admit(|| Origin::NewWork)
     }
 }
 

@@ -1,0 +1,70 @@
+//! Why a run has failed, as the text for its warning. A runner returns its errors to no one.
+
+use std::any::Any;
+use std::error::Error;
+use std::fmt;
+use std::iter::successors;
+use std::panic::AssertUnwindSafe;
+
+use futures_util::FutureExt;
+
+use crate::error::LockError;
+
+/// Ends a chain of causes that is a cycle.
+const MAX_CAUSES: usize = 32;
+
+#[derive(Debug)]
+pub struct Failure {
+    text: String,
+    pub is_outage: bool,
+}
+
+impl Failure {
+    /// Joins an error and its causes, except those that it already quotes.
+    pub fn of(error: &dyn Error) -> Self {
+        let mut text = error.to_string();
+        for cause in successors(error.source(), |&it| it.source()).take(MAX_CAUSES) {
+            let cause = cause.to_string();
+            if !text.ends_with(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+        let is_outage = false;
+        Self { text, is_outage }
+    }
+
+    /// `subject` names the code that has panicked.
+    pub fn of_panic(subject: &str, payload: &(dyn Any + Send)) -> Self {
+        let formatted = || payload.downcast_ref::<String>().map(String::as_str);
+        let text = match payload.downcast_ref::<&str>().copied().or_else(formatted) {
+            Some(message) => format!("{subject} has panicked: {message}"),
+            None => format!("{subject} has panicked"),
+        };
+        let is_outage = false;
+        Self { text, is_outage }
+    }
+}
+
+/// Turns a panic of `step` into its failure.
+pub async fn catch_panic<T>(
+    subject: &str,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let caught = AssertUnwindSafe(step).catch_unwind().await;
+    caught.unwrap_or_else(|payload| Err(Failure::of_panic(subject, &*payload)))
+}
+
+impl From<LockError> for Failure {
+    fn from(error: LockError) -> Self {
+        Self {
+            is_outage: matches!(error, LockError::Unavailable(_)),
+            ..Self::of(&error)
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}

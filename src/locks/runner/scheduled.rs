@@ -1,0 +1,223 @@
+//! The plan of `spawn_every` and `spawn_at`: run the latest time that has come, on one host.
+//!
+//! At each time, the hosts queue for the lock `<name>:runner`, which is called the *turn*. Its holder
+//! reads the slot's record, and acquires the job's lock only if the time is still due. After a failed
+//! run, it keeps the turn for its pause. That paces the retries of all hosts, and leaves the job's
+//! lock free for its other users. Only the job's lock and the record exclude a second run, so losing
+//! the turn is harmless, and callers of `call_once` need not know of it.
+//!
+//! The fenced value `<name>:runner` reads `begun <Unix time in ms>`. It tells a host that starts that
+//! the schedule is in use, even if its first run has yet to succeed.
+
+use std::time::{Duration, SystemTime};
+
+use tokio::time::{Instant, timeout};
+
+use super::failure::Failure;
+use super::schedule::{Schedule, system_time};
+use super::task::{self, Outcome, Plan};
+use super::wall_clock::now;
+use super::{JobRunner, Run};
+use crate::error::{LockError, quote};
+use crate::locks::slot::{Slot, SlotTime};
+use crate::locks::{Fenced, Guard, Held, Lock, validate};
+use crate::protocol::Feature;
+use crate::telemetry::JobLog;
+
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+type Job = Box<dyn Fn(Held, SystemTime) -> Run<()> + Send + Sync>;
+
+pub struct Scheduled {
+    lock: Lock,
+    turns: Lock,
+    begun: Fenced,
+    schedule: Schedule,
+    job: Job,
+    /// Each time up to this one is `due`, or needs nothing more from this host.
+    seen: SlotTime,
+    due: Option<Due>,
+    /// From the start of a run until the end of its pause.
+    turn: Option<Guard>,
+}
+
+/// The latest time, while this host does not know it to be completed.
+#[derive(Clone, Copy)]
+struct Due {
+    time: SlotTime,
+    noticed_at: Instant,
+    /// It came before the runner started, so it is due only if the schedule was already in use.
+    is_before_start: bool,
+}
+
+impl Scheduled {
+    pub fn spawn(lock: &Lock, schedule: Schedule, job: Job) -> Result<JobRunner, LockError> {
+        // Refuses what `call_once` refuses.
+        let name = Slot::new(lock, SystemTime::UNIX_EPOCH)?.job();
+        lock.session().capabilities().require(Feature::FencedValues)?;
+        let companion = format!("{name}:runner");
+        validate::name(&companion)?;
+
+        let invalid = |reason: &dyn std::fmt::Display| {
+            LockError::Refused(format!("invalid schedule for {}: {reason}", quote(&name)))
+        };
+        let started = now();
+        let Some(first) = schedule.after(started).map_err(|it| invalid(&it))? else {
+            return Err(invalid(&"expected a time in the future"));
+        };
+        if !schedule.contains(first).map_err(|it| invalid(&it))? {
+            return Err(invalid(
+                &"expected fixed times, but they move with the argument (for a period, use spawn_every)",
+            ));
+        }
+        let latest = schedule.latest(started).map_err(|it| invalid(&it))?;
+
+        let mut turns = lock.companion(companion.clone());
+        turns.options.max_hold = None;
+        let scheduled = Self {
+            lock: lock.clone().timeout(Duration::MAX),
+            turns,
+            begun: Fenced::new(lock.session().clone(), companion),
+            schedule,
+            job,
+            seen: started,
+            due: latest.map(|time| Due {
+                is_before_start: true,
+                ..Due::new(time)
+            }),
+            turn: None,
+        };
+        task::spawn(lock, scheduled)
+    }
+
+    /// Replaces the due time if a later one has come.
+    fn advance(&mut self) -> Result<Option<Due>, Failure> {
+        if let Some(time) = self.schedule.latest_between(self.seen, now())? {
+            (self.seen, self.due) = (time, Some(Due::new(time)));
+        }
+        Ok(self.due)
+    }
+
+    /// Returns `None` if nothing is left to do for the latest time. The caller has the turn.
+    async fn acquire_if_due(&mut self, log: &JobLog) -> Result<Option<Guard>, Failure> {
+        let Some(due) = self.advance()? else {
+            return Ok(None);
+        };
+        let completed = self.slot(due.time)?.latest_completed().await?;
+        if let Some(completed) = completed.filter(|it| *it >= due.time) {
+            let now = now();
+            if completed.is_ahead_of(now) {
+                log.record_in_future(&due.time, &completed, &now);
+            }
+            return Ok(None);
+        }
+        let begun = self.latest_begun().await?;
+        // Otherwise a new job, a moved one or a lost record would cause a run at any hour.
+        if due.is_before_start && !self.has_time(begun)? && !self.has_time(completed)? {
+            return Ok(None);
+        }
+        self.due = Some(Due {
+            is_before_start: false,
+            ..due
+        });
+
+        let guard = self.lock.clone().await?;
+        // Queueing again for a later time could last forever on a busy lock.
+        let time = self.advance()?.unwrap_or(due).time;
+        if self.slot(time)?.check_as_holder().await?.is_some() {
+            return Ok(None);
+        }
+        if begun != Some(time) {
+            self.begun.set(guard.token(), &format!("begun {}", time.0)).await?;
+        }
+        Ok(Some(guard))
+    }
+
+    /// Fails instead of letting the runner overwrite a value of the application.
+    async fn latest_begun(&self) -> Result<Option<SlotTime>, LockError> {
+        let parse = |text: String| {
+            let time = text.strip_prefix("begun ").and_then(|it| it.parse().ok());
+            time.map(SlotTime).ok_or_else(|| {
+                LockError::Refused(format!(
+                    "the fenced value {} does not belong to a runner (choose another name)",
+                    quote(&self.turns.display_name())
+                ))
+            })
+        };
+        self.begun.get().await?.map(parse).transpose()
+    }
+
+    fn has_time(&self, stored: Option<SlotTime>) -> Result<bool, Failure> {
+        stored.map_or(Ok(false), |time| self.schedule.contains(time))
+    }
+
+    fn slot(&self, time: SlotTime) -> Result<Slot, LockError> {
+        Slot::new(&self.lock, to_system_time(time))
+    }
+}
+
+impl Plan for Scheduled {
+    async fn acquire(&mut self, log: &JobLog) -> Result<Guard, Failure> {
+        loop {
+            if self.advance()?.is_none() {
+                self.schedule.wait_after(&mut self.seen, log).await;
+                continue;
+            }
+            let turn = self.turns.clone().await?;
+            if let Some(guard) = self.acquire_if_due(log).await? {
+                self.turn = Some(turn);
+                return Ok(guard);
+            }
+            self.due = None;
+        }
+    }
+
+    async fn run(&mut self, held: Held, log: &JobLog) -> Result<bool, Failure> {
+        let time = self.due.expect("a run has a due time").time;
+        let (job, schedule) = (&self.job, &self.schedule);
+        let work = |held| async move {
+            let (mut run, mut seen) = (job(held, to_system_time(time)), time);
+            tokio::select! {
+                biased;
+                result = &mut run => return result,
+                () = schedule.wait_after(&mut seen, log) => log.overran(&time),
+            }
+            run.await
+        };
+        self.slot(time)?.run(held, work).await?;
+        self.due = None;
+        log.slot_completed(&time);
+        Ok(true)
+    }
+
+    async fn pause(&mut self, outcome: Outcome, log: &JobLog) {
+        let _turn = self.turn.take();
+        let pause = match (outcome, self.due) {
+            (Outcome::Worked | Outcome::Idle, _) => return,
+            // This doubles the pauses across all hosts, without a shared count.
+            (Outcome::Failed, Some(due)) => due.noticed_at.elapsed().clamp(MIN_PAUSE, MAX_PAUSE),
+            // No job is left to pace, or it has not run, so it need not be late after an outage.
+            (Outcome::Failed, None) | (Outcome::Unreachable, _) => MIN_PAUSE,
+        };
+        // A failure of the schedule itself can leave the next time due, and must not spin.
+        if self.schedule.latest_between(self.seen, now()).is_err() {
+            return tokio::time::sleep(pause).await;
+        }
+        let _ = timeout(pause, self.schedule.wait_after(&mut self.seen, log)).await;
+    }
+}
+
+impl Due {
+    fn new(time: SlotTime) -> Self {
+        Self {
+            time,
+            noticed_at: Instant::now(),
+            is_before_start: false,
+        }
+    }
+}
+
+fn to_system_time(due: SlotTime) -> SystemTime {
+    system_time(due).expect("a time that has come is within the clock's range")
+}

@@ -1,0 +1,7 @@
+//! Job runners, in virtual time: `spawn_every`, `spawn_at`, `spawn_loop` and `JobRunner::stop`.
+
+mod arguments;
+mod fleet;
+mod queue;
+mod schedule;
+mod stopping;
