@@ -26,6 +26,7 @@ mod fail_fast;
 mod fair_lock;
 mod fenced;
 mod identity;
+mod job_runners;
 mod keep_for;
 mod label;
 mod lease;

@@ -189,6 +189,10 @@ macro_rules! direct_cases {
                 repeated_names_are_merged: Semaphores,
                 incompatible_locks_are_refused,
             ],
+            job_runners: [
+                schedule_runs_each_time_once_through_a_failure: FencedValues,
+                queue_runs_on_one_host_at_a_time,
+            ],
             slots: [
                 each_slot_runs_once_across_clients: FencedValues,
                 failed_or_lost_run_is_retried: FencedValues,

@@ -11,6 +11,7 @@ mod logging;
 mod outages;
 #[cfg(feature = "metrics")]
 mod prometheus;
+mod runners;
 mod self_deadlock;
 mod surprises;
 mod takeovers;
