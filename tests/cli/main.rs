@@ -23,6 +23,7 @@ mod run_descendants;
 mod run_flock;
 mod run_jobs;
 mod run_service;
+mod runners;
 mod slots;
 mod standbys;
 

@@ -2,13 +2,16 @@
 //!
 //! Their tickets look like those of any other waiters. Only the job's record shows that a lock is a
 //! job's, so a job is not recognized until it has succeeded once.
+//!
+//! The hosts of a job runner stand by at the lock `<job>:runner` instead. Its holder keeps it during
+//! a run, and during the pause after a failure.
 
 use std::future::ready;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::{StreamExt, stream};
 use lockwright::cli_support::{Feature, SlotTime, slot_record, supports};
-use lockwright::{Client, TicketInfo};
+use lockwright::{Client, LockError, TicketInfo};
 use tokio::time::timeout;
 
 use super::{OPTIONAL_READ_TIMEOUT, Report, Status, elapsed};
@@ -40,11 +43,35 @@ pub async fn find_standbys(client: &Client, reports: &mut [Report]) {
     let deadline = Instant::now() + MAX_READ_TIME;
     let reads = stream::iter(runs).take_while(|_| ready(Instant::now() < deadline));
     let reads = reads.for_each_concurrent(CONCURRENT_READS, |(started, report)| async move {
-        if let Ok(Some(completed)) = slot_record(client, &report.lock.name).read().await {
-            report.has_standbys = !has_overrun(completed, started, now);
-        }
+        let is_on_time = async |job: &str| {
+            let completed = slot_record(client, job).read().await;
+            matches!(completed, Ok(Some(completed)) if !has_overrun(completed, started, now))
+        };
+        report.has_standbys = match job_of_runner(client, &report.lock.name).await {
+            Ok(Some(job)) if is_pausing(client, job).await || is_on_time(job).await => {
+                report.status = None;
+                true
+            }
+            Ok(None) => is_on_time(&report.lock.name).await,
+            _ => false,
+        };
     });
     let _ = timeout(OPTIONAL_READ_TIMEOUT, reads).await;
+}
+
+/// Returns the job whose runners queue for the lock `name`. An application's lock can have such a
+/// name too, but not the fenced value that a runner writes.
+async fn job_of_runner<'a>(client: &Client, name: &'a str) -> Result<Option<&'a str>, LockError> {
+    let Some(job) = name.strip_suffix(":runner") else {
+        return Ok(None);
+    };
+    let value = client.fenced(name).get().await?;
+    Ok(value.is_some_and(|it| it.starts_with("begun ")).then_some(job))
+}
+
+async fn is_pausing(client: &Client, job: &str) -> bool {
+    let locks = client.inspect(job).await;
+    locks.is_ok_and(|locks| locks.iter().all(|it| it.name != job || it.holders.is_empty()))
 }
 
 fn possible_runner(report: &Report) -> Option<&TicketInfo> {
