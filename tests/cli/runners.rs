@@ -86,7 +86,7 @@ where
 #[ignore = "needs Redis"]
 async fn pause_and_long_run_are_not_stuck_but_a_hanging_first_run_is() -> Result {
     let fixture = Fixture::new().await?;
-    // This run and its pause take 50 s each.
+    // The pause after this run lasts a minute.
     let fails = || async {
         sleep(Duration::from_secs(50)).await;
         anyhow::bail!("a bug")

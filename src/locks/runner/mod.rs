@@ -168,8 +168,9 @@ impl Lock {
     ///
     /// * **Only the latest time is run**, so let each run do all the work that is due. A job that is
     ///   still running at its next time logs a warning, and that time has to wait.
-    /// * **A failed run is retried until the next time**, with pauses that grow from a second to a
-    ///   minute. More hosts do not retry more often. To give up on a run, return `Ok`.
+    /// * **A failed run is retried until the next time.** The pause grows with the run's delay,
+    ///   from a second up to a minute. More hosts do not retry more often. To give up on a run,
+    ///   return `Ok`.
     /// * **A new job waits for its first time.** A host that starts later catches up on the latest
     ///   time, if any time of this schedule has been begun or completed.
     ///

@@ -9,9 +9,10 @@
 //! The fenced value `<name>:runner` reads `begun <Unix time in ms>`. It tells a host that starts that
 //! the schedule is in use, even if its first run has yet to succeed.
 
+use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::failure::Failure;
 use super::schedule::{Schedule, system_time};
@@ -46,7 +47,6 @@ pub struct Scheduled {
 #[derive(Clone, Copy)]
 struct Due {
     time: SlotTime,
-    noticed_at: Instant,
     /// It came before the runner started, so it is due only if the schedule was already in use.
     is_before_start: bool,
 }
@@ -59,7 +59,7 @@ impl Scheduled {
         let companion = format!("{name}:runner");
         validate::name(&companion)?;
 
-        let invalid = |reason: &dyn std::fmt::Display| {
+        let invalid = |reason: &dyn Display| {
             LockError::Refused(format!("invalid schedule for {}: {reason}", quote(&name)))
         };
         let started = now();
@@ -83,8 +83,8 @@ impl Scheduled {
             job,
             seen: started,
             due: latest.map(|time| Due {
+                time,
                 is_before_start: true,
-                ..Due::new(time)
             }),
             turn: None,
         };
@@ -117,10 +117,7 @@ impl Scheduled {
         if due.is_before_start && !self.has_time(begun)? && !self.has_time(completed)? {
             return Ok(None);
         }
-        self.due = Some(Due {
-            is_before_start: false,
-            ..due
-        });
+        self.due = Some(Due::new(due.time));
 
         let guard = self.lock.clone().await?;
         // Queueing again for a later time could last forever on a busy lock.
@@ -195,14 +192,14 @@ impl Plan for Scheduled {
         let _turn = self.turn.take();
         let pause = match (outcome, self.due) {
             (Outcome::Worked | Outcome::Idle, _) => return,
-            // This doubles the pauses across all hosts, without a shared count.
-            (Outcome::Failed, Some(due)) => due.noticed_at.elapsed().clamp(MIN_PAUSE, MAX_PAUSE),
-            // No job is left to pace, or it has not run, so it need not be late after an outage.
+            // This doubles the pauses across all hosts, whenever each has joined, without a shared count.
+            (Outcome::Failed, Some(due)) => now().since(due.time).clamp(MIN_PAUSE, MAX_PAUSE),
+            // The job has not run, so there is nothing to pace, and it need not be late afterwards.
             (Outcome::Failed, None) | (Outcome::Unreachable, _) => MIN_PAUSE,
         };
-        // A failure of the schedule itself can leave the next time due, and must not spin.
+        // If the schedule panics although its next time has come, the wait below would end at once.
         if self.schedule.latest_between(self.seen, now()).is_err() {
-            return tokio::time::sleep(pause).await;
+            return sleep(pause).await;
         }
         let _ = timeout(pause, self.schedule.wait_after(&mut self.seen, log)).await;
     }
@@ -212,7 +209,6 @@ impl Due {
     fn new(time: SlotTime) -> Self {
         Self {
             time,
-            noticed_at: Instant::now(),
             is_before_start: false,
         }
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{Result, SECOND};
 
-pub const PERIOD: Duration = Duration::from_secs(600);
+pub const PERIOD: Duration = Duration::from_secs(150);
 pub const LEASE: Duration = Duration::from_secs(30);
 pub const UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
 pub const GRACE: Duration = Duration::from_secs(5);

@@ -50,7 +50,7 @@ async fn starting_host_catches_up_on_only_the_latest_time() -> Result {
     first[0].shut_down().await;
     fleet.until(4, 100.0).await;
     let _second = fleet.hosts(3, short_job).await?;
-    fleet.until(4, 200.0).await;
+    fleet.until(4, 120.0).await;
     let _third = fleet.hosts(1, short_job).await?;
     fleet.until(5, 10.0).await;
     assert_eq!(fleet.attempted(), [1, 4, 5]);
@@ -61,7 +61,7 @@ async fn starting_host_catches_up_on_only_the_latest_time() -> Result {
 async fn moved_job_does_not_run_at_its_deployment() -> Result {
     let fleet = Fleet::new().await?;
     let old = fleet.hosts(1, short_job).await?;
-    fleet.until(1, 200.0).await;
+    fleet.until(1, 120.0).await;
     old[0].shut_down().await;
     let client = fleet.client().await?;
     let job = fleet.observe(&client, short_job);
@@ -144,7 +144,7 @@ async fn panic_in_the_schedule_neither_cancels_a_run_nor_ends_the_runner() -> Re
     is_broken.store(true, SeqCst);
     fleet.until(1, 45.0).await;
     is_broken.store(false, SeqCst);
-    fleet.until(1, 595.0).await;
+    fleet.until(1, 145.0).await;
     is_broken.store(true, SeqCst);
     fleet.until(2, 5.0).await;
     is_broken.store(false, SeqCst);
@@ -158,19 +158,23 @@ async fn panic_in_the_schedule_neither_cancels_a_run_nor_ends_the_runner() -> Re
 
 #[tokio::test(start_paused = true)]
 async fn twenty_hosts_retry_no_more_often_than_one_and_leave_the_lock_free() -> Result {
-    let mut counts = Vec::new();
     for count in [1, 20] {
         let fleet = Fleet::new().await?;
         let hosts = fleet.hosts(count, failing_job).await?;
-        fleet.until(1, 300.0).await;
+        fleet.until(1, 100.0).await;
         assert!(fleet.client().await?.lock("job").try_lock().await?.is_some());
-        fleet.until(1, 599.0).await;
-        counts.push(fleet.attempts().len());
+        // At the second time, most hosts are still waiting for their turn at the first.
+        fleet.until(2, 149.0).await;
+        let delays = fleet.attempts().into_iter().map(|it| it.delay.as_secs_f64().round() as u32);
+        assert_eq!(
+            Vec::from_iter(delays),
+            [0, 1, 2, 4, 8, 16, 32, 64, 124].repeat(2),
+            "{count} hosts"
+        );
         for host in hosts {
             host.client.close().await;
         }
     }
-    assert_eq!(counts, [16, 16]);
     Ok(())
 }
 
@@ -280,9 +284,9 @@ async fn job_runs_soon_after_a_long_outage() -> Result {
     let fleet = Fleet::new().await?;
     let hosts = fleet.hosts_with(1, |lock| lock.fail_fast(), short_job).await?;
     hosts[0].client.faults()?.start_outage();
-    fleet.until(1, 400.0).await;
+    fleet.until(1, 100.0).await;
     hosts[0].client.faults()?.end_outage();
-    fleet.until(1, 404.0).await;
+    fleet.until(1, 104.0).await;
     assert_eq!(fleet.succeeded(), [1]);
     Ok(())
 }
@@ -314,7 +318,7 @@ async fn hosts_with_call_once_share_the_name_during_a_deployment() -> Result {
         let (lock, job) = (client.lock("job"), fleet.observe(&client, long_job));
         let task = tokio::spawn(async move {
             for slot in first_slot.. {
-                fleet.until(slot - 1, 597.0).await;
+                fleet.until(slot - 1, 147.0).await;
                 let time = fleet.time_of(slot);
                 while lock.call_once(time, |_| job(time)).await.is_err() {
                     sleep(SECOND).await;
