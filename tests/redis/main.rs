@@ -16,6 +16,7 @@ mod harness;
 mod cache;
 mod connection;
 mod queue;
+mod runners;
 mod topology;
 
 mod cancellation;
