@@ -33,6 +33,8 @@ mod traps;
 mod architecture;
 #[cfg(feature = "guides")]
 mod caching;
+#[cfg(feature = "calendars")]
+mod calendars;
 #[cfg(feature = "guides")]
 mod fair_queues;
 #[cfg(feature = "guides")]
