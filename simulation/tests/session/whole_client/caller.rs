@@ -130,6 +130,7 @@ impl Caller {
             Action::Lock(step) => self.lock(step, body).boxed(),
             Action::Lookup(lookup) => self.look_up(lookup, body).boxed(),
             Action::Once { slot, timeout } => self.call_once(slot, timeout, body).boxed(),
+            Action::Runner(step) => self.run_runner(step, body).boxed(),
             Action::AsOwner => {
                 let mut callee = self.clone();
                 Owner::scope_as(Some(callee.new_owner()), callee.run(body)).boxed()

@@ -7,9 +7,10 @@ use std::iter::repeat_with;
 use std::time::Duration;
 
 use super::program::{
-    Action, CLIENTS, Fault, Form, KEYS, LockStep, Lookup, Mode, NAMES, PAIR, POOL_SIZE, Program,
-    Step, Style, Tag, Target, Task, Via,
+    Action, CLIENTS, Fault, Form, JOB, KEYS, LockStep, Lookup, Misstep, Mode, NAMES, PAIR,
+    POOL_SIZE, Program, RunnerStep, Step, Style, Tag, Target, Task, Via,
 };
+use super::runners::{LEAD, PERIOD};
 use crate::protocol::Kind;
 use crate::{MILLI, SECOND, one_in, pick};
 
@@ -54,6 +55,84 @@ pub fn lost_reply() -> Program {
     let fault = Step::new(Action::Fault(Fault::LoseReply), []);
     tasks[0].steps.insert(0, write(vec![work(), fault]));
     Program::new(Mode::Nesting, 30 * SECOND, tasks)
+}
+
+/// Hosts run a schedule or a queue beside other callers of its lock. Starts, stops and the fault
+/// gather around the first slot. In a third of the programs, the jobs and callers nest any steps.
+pub fn runners() -> Program {
+    let is_punctual = !one_in(3);
+    let generator = Generator {
+        names: vec![JOB, pick(&NAMES)],
+        keys: vec![pick(&KEYS)],
+    };
+    let short_step = || {
+        let work = Step::new(Action::Sleep(duration(&[20, 400, 3000, 6000])), []);
+        let lock = |name, style| Action::Lock(LockStep::new(name, Kind::Exclusive, style));
+        match fastrand::u8(..4) {
+            0 => Step::new(lock(JOB, Style::ToCompletion), [work]),
+            1 => Step::new(lock("b", Style::Call), [work]),
+            _ => work,
+        }
+    };
+    let steps = || match is_punctual {
+        true => repeat_with(short_step).take(fastrand::usize(1..=2)).collect(),
+        false => generator.steps(2, 2),
+    };
+    let wait = |limits| Step::new(Action::Sleep(duration(limits)), []);
+    let runner = || {
+        let pause = one_in(4).then(|| pick(&[SECOND, 5 * SECOND]));
+        let (name, kind) = match pause {
+            Some(_) if one_in(3) => ("pool", Kind::Semaphore { limit: POOL_SIZE }),
+            _ => (JOB, pick(&[Kind::Exclusive, Kind::Fair])),
+        };
+        let periods = pause.map_or(pick(&[0, 0, 0, 0, 1, 1, 1, 2]), |_| 0);
+        let step = RunnerStep {
+            target: Target { name, kind },
+            pause,
+            lifetime: LEAD + periods * PERIOD + duration(&[400, 3000, 9000]),
+            grace: one_in(2).then(|| duration(&[0, 1000, 5000])),
+            misstep: one_in(4).then(|| pick(&[Misstep::Fails, Misstep::Panics, Misstep::Hangs])),
+            ends_with_write: name == JOB && one_in(2),
+            is_punctual,
+        };
+        vec![
+            wait(&[0, 0, 6000]),
+            Step::new(Action::Runner(step), steps()),
+        ]
+    };
+    let mut tasks: Vec<_> = repeat_with(runner).take(fastrand::usize(2..=4)).collect();
+    tasks.push([vec![wait(&[3000])], steps()].concat());
+    let task = |steps| Task {
+        client: fastrand::usize(..CLIENTS),
+        steps,
+    };
+    let mut tasks: Vec<_> = tasks.into_iter().map(task).collect();
+    let (mut fault, mut delay) = (random_fault(), wait(&[20, 400, 6000]));
+    // A job that needs no server succeeds within a partition, and is never recorded.
+    if let Step {
+        action: Action::Runner(runner),
+        body,
+    } = &mut tasks[0].steps[1]
+        && one_in(4)
+    {
+        (runner.misstep, runner.ends_with_write, *body) = (None, false, vec![sleep_for(100)]);
+        (fault, delay) = (Fault::Partition(40 * SECOND), sleep_for(50));
+    }
+    if !matches!(
+        fault,
+        Fault::Hang | Fault::DropAfter(_) | Fault::ParkAfter(_)
+    ) {
+        let lead = Step::new(Action::Sleep(LEAD), []);
+        tasks.push(Task {
+            client: tasks[0].client,
+            steps: vec![lead, delay, Step::new(Action::Fault(fault), [])],
+        });
+    }
+    Program {
+        keeps_free: one_in(8),
+        shards: pick(&[1, 1, 2]),
+        ..Program::new(Mode::Nesting, pick(&[6, 30]) * SECOND, tasks)
+    }
 }
 
 struct Generator {

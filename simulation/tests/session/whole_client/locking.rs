@@ -31,7 +31,7 @@ const NOTICE_TIME: Duration = Duration::from_millis(10);
 
 /// One acquire, from its first poll until its work starts or it fails.
 #[derive(Clone)]
-struct Attempt {
+pub struct Attempt {
     caller: Caller,
     step: LockStep,
     started: Instant,
@@ -104,7 +104,7 @@ impl Caller {
         attempt.finish(result.map(drop));
     }
 
-    fn attempt(&self, mut step: LockStep) -> (Attempt, Lock) {
+    pub fn attempt(&self, mut step: LockStep) -> (Attempt, Lock) {
         if self.could_deadlock(&step.targets) {
             step.timeout.get_or_insert(IMPOSED_LIMIT);
         }
@@ -236,7 +236,7 @@ impl Attempt {
     }
 
     /// Starts the section at once, because the guard may be lost before the future is polled.
-    fn run_callee(
+    pub fn run_callee(
         self,
         held: Held,
         body: Vec<Step>,

@@ -29,6 +29,7 @@ mod order;
 mod overload;
 mod program;
 mod run;
+mod runners;
 mod shrink;
 mod signal;
 mod traffic;
@@ -104,7 +105,14 @@ fn generate_steps(seed: u64) -> Program {
 }
 
 fn check_programs(seeds: Range<u64>, generate: fn(u64) -> Program) -> Arc<Coverage> {
-    let coverage = Arc::<Coverage>::default();
+    check_and_count(seeds, generate, Arc::default())
+}
+
+fn check_and_count(
+    seeds: Range<u64>,
+    generate: fn(u64) -> Program,
+    coverage: Arc<Coverage>,
+) -> Arc<Coverage> {
     let _counting = coverage.install();
     let run = |seed, program: &Program| {
         let earlier = coverage.cycle_warnings();
@@ -167,6 +175,33 @@ fn generate_ported(seed: u64) -> Program {
 #[test]
 fn ported_programs_are_safe_and_free_idle_entries() {
     check_programs(seeds(300), generate_ported);
+}
+
+fn generate_runners(seed: u64) -> Program {
+    fastrand::seed(seed);
+    generator::runners()
+}
+
+#[test]
+fn runners_complete_each_slot_once_and_stop() {
+    const PROGRAMS: u64 = 300;
+    let (seeds, coverage) = (seeds(PROGRAMS), Coverage::of(&runners::BRANCHES));
+    let is_full_sample = seeds.end - seeds.start >= PROGRAMS;
+    for (branch, count) in check_and_count(seeds, generate_runners, coverage.into()).counts() {
+        println!("{count:9} times: {branch}");
+        assert!(
+            count > 0 || !is_full_sample,
+            "no program reaches {branch:?}"
+        );
+    }
+}
+
+#[test]
+fn a_seed_with_runners_replays_exactly() {
+    for seed in 0..30 {
+        let fingerprint = || run(seed, &generate_runners(seed)).map_err(|it| it.property);
+        assert_eq!(fingerprint(), fingerprint(), "seed {seed}");
+    }
 }
 
 /// A load outlives every task of the program, replaces its cache, and fills the new one.

@@ -7,6 +7,7 @@ use std::ops::Add;
 use tokio::time::Instant;
 
 use super::program::{POOL_SIZE, Target};
+use super::runners::Slots;
 use crate::owner::Owner;
 use crate::protocol::Kind;
 use crate::trace;
@@ -20,6 +21,8 @@ pub enum Property {
     WeightIsBounded,
     IdleEntriesExpire,
     OneSuccessPerSlot,
+    /// A slot succeeds if a host is running until the next one.
+    NoSlotIsUndone,
     /// Each error has a cause that the manual gives.
     DocumentedError,
     /// Nothing fails in a healthy client under steady traffic.
@@ -99,6 +102,7 @@ pub struct Observer {
     rows: BTreeMap<&'static str, Row>,
     /// The latest slot for which `call_once` has reported a success.
     pub completed_slot: u64,
+    pub slots: Slots,
     /// The lookups that have failed to end a cycle.
     pub gave_way: u32,
     /// A lookup has waited until its deadline, although its caller had locked one of its keys.
@@ -140,6 +144,7 @@ impl Observer {
             sections: Vec::new(),
             rows: BTreeMap::new(),
             completed_slot: 0,
+            slots: Slots::new(),
             gave_way: 0,
             has_reentry_timed_out: false,
             nested_waits: Activity::default(),

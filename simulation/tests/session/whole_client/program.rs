@@ -86,6 +86,8 @@ pub enum Action {
         slot: u64,
         timeout: Option<Duration>,
     },
+    /// Runs a job runner, whose job is the body.
+    Runner(RunnerStep),
     /// Runs the body in the scope of a new owner.
     AsOwner,
     /// Runs the body in the next client, with the current owner, like a remote procedure call.
@@ -121,6 +123,30 @@ pub struct LockStep {
     pub reports_position: bool,
     /// The longest wait that the work ahead of it explains.
     pub bound: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct RunnerStep {
+    pub target: Target,
+    /// That of `spawn_loop`. `None` stands for `spawn_every`.
+    pub pause: Option<Duration>,
+    /// The time until `stop`.
+    pub lifetime: Duration,
+    /// The timeout of that stop, after which the client is closed.
+    pub grace: Option<Duration>,
+    /// How the first run ends.
+    pub misstep: Option<Misstep>,
+    /// The job then fails if `close` has begun.
+    pub ends_with_write: bool,
+    /// No step of the program can wait for long, so every slot has to succeed.
+    pub is_punctual: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Misstep {
+    Fails,
+    Panics,
+    Hangs,
 }
 
 /// How a step reaches its lock. All but the first are for the write of one key.

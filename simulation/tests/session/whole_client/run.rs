@@ -13,6 +13,7 @@ use super::errors::LOOKUP_TIMEOUT;
 use super::locking::{AFTERLIFE, IMPOSED_LIMIT};
 use super::observer::{Property, Violation};
 use super::program::{Action, CLIENTS, Fault, Mode, NAMES, Program, Step, count};
+use super::runners::MAX_HOLD;
 use super::world::World;
 use crate::SECOND;
 use crate::protocol::volume::CoveredHold;
@@ -100,6 +101,8 @@ fn progress_bound(program: &Program, fault: Option<Fault>) -> Duration {
             Action::Sleep(length) => length,
             Action::Lookup(lookup) => GIVES_WAY_AFTER * lookup.keys().len() as u32,
             Action::Lock(_) | Action::Once { .. } => IMPOSED_LIMIT + AFTERLIFE,
+            // Its stop can wait for a hang, and others for a lock that its `close` leaves to expire.
+            Action::Runner(runner) => runner.lifetime + MAX_HOLD + 60 * SECOND,
             Action::Fault(
                 Fault::Pause(length)
                 | Fault::Partition(length)
@@ -125,7 +128,7 @@ fn slow_lookups(steps: &[Step]) -> u32 {
         _ => step.fault() == Some(Fault::Hang),
     };
     let of_step = |step: &Step| match &step.action {
-        Action::Lock(_) | Action::Once { .. } => count(&step.body, is_lookup),
+        Action::Lock(_) | Action::Once { .. } | Action::Runner(_) => count(&step.body, is_lookup),
         Action::Lookup(_) => count(&step.body, may_block),
         _ => slow_lookups(&step.body),
     };
