@@ -8,7 +8,7 @@ use support::service::Service;
 use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Claim, Host, SECOND, World, assert_rolled_back, connect, sql, until};
+use crate::fixture::{Claim, Host, Paused, SECOND, World, assert_rolled_back, connect, sql, until};
 use crate::line::{Fault, Line};
 
 #[tokio::test]
@@ -18,6 +18,20 @@ async fn rejected_commit_returns_the_error_of_sqlx() -> Result<()> {
     let result = world.a.write_with(1, ready(Ok(())), "INSERT INTO ledger VALUES (1)").await;
     let error = result.as_ref().unwrap_err().downcast_ref::<sqlx::Error>().unwrap();
     assert!(error.as_database_error().unwrap().is_unique_violation());
+    world.expect(Claim::NotCommitted, &result).await
+}
+
+/// Another request takes the pool's only connection, so the outcome could not be looked up.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn rejected_commit_needs_no_second_connection() -> Result<()> {
+    let world = World::new().await?;
+    let host = world.small_host().await?.with_limit(8 * SECOND);
+    let duplicate = |pause| host.write_with(1, pause, "INSERT INTO ledger VALUES (1)");
+    let write = Paused::start(duplicate).await;
+    let (taken, result) = tokio::join!(biased; host.pool.acquire(), write.finish());
+    assert_eq!(world.line.outcome_queries(), 0);
+    drop(taken?);
     world.expect(Claim::NotCommitted, &result).await
 }
 

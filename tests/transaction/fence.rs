@@ -1,6 +1,9 @@
 //! The fence keeps two holders apart, and its table is a stored format.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockwright::{Client, Held};
@@ -10,6 +13,7 @@ use support::time::with_timeout;
 use crate::fixture::{
     Claim, Host, Paused, SECOND, World, assert_refused, assert_rolled_back, increment, sql, until,
 };
+use crate::line::Fault;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
@@ -178,6 +182,69 @@ async fn names_are_stored_as_they_are() -> Result<()> {
     Ok(())
 }
 
+/// Names of three bytes come first, because base64 turns them into words, such as NULL in an array.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn any_name_reaches_the_table_unchanged() -> Result<()> {
+    let seed = std::env::var("LOCKWRIGHT_SEED").map_or(1, |it| it.parse().unwrap());
+    println!("LOCKWRIGHT_SEED={seed}");
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let spellings = (0..16).map(|case| {
+        let letter = |(at, it): (usize, u8)| it | ((case >> at) & 1) << 5;
+        BASE64_STANDARD
+            .decode(Vec::from_iter("NULL".bytes().enumerate().map(letter)))
+            .unwrap()
+    });
+    let mut names = BTreeSet::from_iter(spellings.filter_map(|it| String::from_utf8(it).ok()));
+    assert!(names.contains("5Ie"));
+    while names.len() < 2000 {
+        let last = ['\x7f', 'ÿ', char::MAX][rng.usize(..3)];
+        names.insert(String::from_iter(
+            (0..rng.usize(1..8)).map(|_| rng.char('\x01'..=last)),
+        ));
+    }
+
+    let world = World::new().await?;
+    let (host, client) = (
+        world.small_host().await?,
+        Client::connect("memory://").await?,
+    );
+    for _ in ["literals", "parameters"] {
+        host.touch(client.lock_all(&names)).await?;
+        let stored = query_scalar::<_, String>("DELETE FROM lockwright_fence RETURNING name");
+        assert_eq!(
+            BTreeSet::from_iter(stored.fetch_all(&host.pool).await?),
+            names
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn lookup_of_a_broken_commit_reads_only_its_own_rows() -> Result<()> {
+    let world = World::new().await?;
+    let fill = "INSERT INTO lockwright_fence SELECT generate_series(1, 100000), 0";
+    world.sql(format!("{fill}; ANALYZE lockwright_fence")).await?;
+    let host = world.small_host().await?;
+    world.line.break_next_commit(Fault::CutAfter);
+    host.write(1).await?;
+    assert!(world.line.outcome_queries() > 0);
+
+    // A session reports its statistics at the latest when it ends.
+    drop(host.pool.acquire().await?);
+    host.pool.close().await;
+    let read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables
+        WHERE relname = 'lockwright_fence'";
+    until("the statistics", async || {
+        world.sql(read).await.unwrap() > 0
+    })
+    .await;
+    let rows = world.sql(read).await?;
+    assert!(rows < 10, "{rows} rows were read");
+    Ok(())
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn thousands_of_names_are_fenced() -> Result<()> {
@@ -225,12 +292,14 @@ async fn table_is_named_as_in_sql() -> Result<()> {
         "billing.fence",
         r#""Tenant.1"."a $1; --""#,
         "zäune",
+        r#""o'brien\""#,
     ] {
         world
             .sql(format!(
                 "CREATE TABLE {table} (LIKE lockwright_fence INCLUDING ALL)"
             ))
             .await?;
+        world.line.break_next_commit(Fault::CutAfter);
         touch(table).await?;
         assert_eq!(world.sql(format!("SELECT count(*) FROM {table}")).await?, 1);
     }
@@ -255,6 +324,25 @@ async fn table_is_named_as_in_sql() -> Result<()> {
             "invalid table name",
         );
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn table_can_be_partitioned_or_a_view() -> Result<()> {
+    let world = World::new().await?;
+    let schema = "CREATE VIEW view AS TABLE lockwright_fence;
+        CREATE TABLE whole (LIKE lockwright_fence INCLUDING ALL) PARTITION BY HASH (name);
+        CREATE TABLE even PARTITION OF whole FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+        CREATE TABLE odd PARTITION OF whole FOR VALUES WITH (MODULUS 2, REMAINDER 1)";
+    world.sql(schema).await?;
+    let lock = world.a.client.lock_all(["a", "b", "c", "d", "e"]);
+    let touch = |table| lock.transaction(&world.a.fenced().table(table), async |_| anyhow::Ok(()));
+    touch("view").await?;
+    world.line.break_next_commit(Fault::CutAfter);
+    touch("whole").await?;
+    let rows = "SELECT count(*) FROM whole JOIN view USING (name)";
+    assert_eq!(world.sql(rows).await?, 5);
     Ok(())
 }
 

@@ -11,6 +11,7 @@
 //! | Waits for the task | Starts the [deferred invalidations](super::invalidate), and releases the lock |
 //! | Waits for the invalidations, and returns | |
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -81,7 +82,7 @@ where
     );
     let prepare = async {
         let mut open = steps.open(&held).await.map_err(Failure::convert::<E>)?;
-        let output = work(&mut open.transaction).await?;
+        let output = boxed(|| work(&mut open.transaction)).await?;
         steps.check(&mut open).await.map_err(Failure::convert::<E>)?;
         // If the task has given up, this rolls back, and the task reports that.
         let _ = submit.send(open);
@@ -90,7 +91,7 @@ where
     let prepared = tokio::select! {
         biased;
         () = sleep_until(deadline) => Err(steps.overdue().into()),
-        prepared = Box::pin(call.stack().scope(prepare).instrument(span)) => prepared,
+        prepared = call.stack().scope(prepare).instrument(span) => prepared,
     };
     drop((call, invalidations));
 
@@ -127,6 +128,13 @@ async fn commit<D: Driver>(
     };
     let _ = report.send(outcome);
     drop(invalidations);
+}
+
+/// Each future around an unboxed one would copy it to the stack. Not inlined, so that the one copy that
+/// remains is gone before the future is polled.
+#[inline(never)]
+fn boxed<Fut>(start: impl FnOnce() -> Fut) -> Pin<Box<Fut>> {
+    Box::pin(start())
 }
 
 fn write_locks(guard: &Guard) -> Vec<Arc<LockEntry>> {

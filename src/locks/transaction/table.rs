@@ -27,6 +27,11 @@ impl Table {
             ))
         })
     }
+
+    /// Returns the name as a string constant, which `standard_conforming_strings` does not affect.
+    pub fn to_literal(&self) -> String {
+        format!("E'{}'", self.0.replace('\\', r"\\").replace('\'', "''"))
+    }
 }
 
 /// Returns the identifier at the start of `text` as PostgreSQL would read it, and the rest.

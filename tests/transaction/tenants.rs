@@ -1,0 +1,118 @@
+//! A pool whose hooks apply a task-local tenant to each connection.
+
+use anyhow::Result;
+use lockwright::sql::FencedPool;
+use sqlx::postgres::PgPoolOptions;
+use sqlx::{PgConnection, PgPool, query, query_scalar};
+
+use crate::fixture::{Claim, SECOND, World, sql};
+use crate::line::Fault;
+
+tokio::task_local!(static TENANT: &'static str);
+
+/// Each tenant has its own fence and its own parcels.
+const SCHEMAS: &str = r#"
+    CREATE SCHEMA "Red's";
+    CREATE TABLE "Red's".lockwright_fence (LIKE lockwright_fence INCLUDING ALL);
+    CREATE TABLE "Red's".parcel (id BIGINT)"#;
+const RED: &str = r#""Red's""#;
+
+/// Returns a pool of one connection, whose hooks copy the result of `tenant` to `setting`.
+fn pool_with_hooks(
+    url: &str,
+    setting: &'static str,
+    tenant: fn() -> Option<&'static str>,
+) -> Result<PgPool> {
+    let apply = async move |connection: &mut PgConnection| {
+        if let Some(tenant) = tenant() {
+            let set = query("SELECT set_config($1, $2, false)").bind(setting).bind(tenant);
+            set.execute(connection).await?;
+        }
+        Ok(true)
+    };
+    let options = PgPoolOptions::new()
+        .max_connections(1)
+        .after_connect(move |it, _| Box::pin(async move { apply(it).await.map(drop) }))
+        .before_acquire(move |it, _| Box::pin(async move { apply(it).await }));
+    Ok(options.connect_lazy(url)?)
+}
+
+fn current_tenant() -> Option<&'static str> {
+    TENANT.try_get().ok()
+}
+
+async fn add_red_parcel(world: &World, pool: &FencedPool<PgPool>) -> Result<()> {
+    let write = world.a.client.lock("parcels").transaction(pool, async |tx| {
+        sql(&mut **tx, "INSERT INTO parcel VALUES (1)").await.map(drop)
+    });
+    TENANT.scope(RED, write).await
+}
+
+async fn red_parcels(world: &World) -> Result<i64> {
+    world.sql(format!("SELECT count(*) FROM {RED}.parcel")).await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn write_changes_only_the_rows_of_its_tenant() -> Result<()> {
+    let world = World::new().await?;
+    let schema = "CREATE ROLE shipper LOGIN;
+        CREATE TABLE parcel (tenant TEXT, is_shipped BOOL);
+        INSERT INTO parcel VALUES ('red', false), ('blue', false);
+        ALTER TABLE parcel ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON parcel USING (tenant = current_setting('app.tenant', true));
+        GRANT SELECT, INSERT, UPDATE ON parcel, lockwright_fence TO shipper";
+    world.sql(schema).await?;
+    let url = world.direct_url().replace("postgres@", "shipper@");
+    let pool = pool_with_hooks(&url, "app.tenant", current_tenant)?;
+    TENANT.scope("blue", sql(&pool, "SELECT 1")).await?;
+
+    let pool = FencedPool::new(pool).time_limit(world.a.time_limit);
+    let ship = world.a.client.lock("red:parcel").transaction(&pool, async |tx| {
+        sql(&mut **tx, "UPDATE parcel SET is_shipped = true").await
+    });
+    TENANT.scope("red", ship).await?;
+    let shipped = query_scalar::<_, String>("SELECT tenant FROM parcel WHERE is_shipped");
+    assert_eq!(shipped.fetch_all(&world.admin).await?, ["red"]);
+    Ok(())
+}
+
+/// The lookup has no tenant. The default schema's fence has an older token for the same name, which
+/// would prove a rollback.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn broken_commit_is_looked_up_in_the_fence_of_its_tenant() -> Result<()> {
+    let world = World::new().await?;
+    world.sql(SCHEMAS).await?;
+    world.a.touch(world.a.client.lock("parcels")).await?;
+    let url = world.url_at(world.line.port);
+    let pool = pool_with_hooks(&url, "search_path", current_tenant)?;
+    let pool = FencedPool::new(pool).time_limit(world.a.time_limit);
+    for (fault, expected) in [
+        (Fault::CutAfter, Claim::Committed),
+        (Fault::CutBefore, Claim::NotCommitted),
+    ] {
+        world.line.break_next_commit(fault);
+        let result = add_red_parcel(&world, &pool).await;
+        assert_eq!(red_parcels(&world).await?, 1);
+        assert_eq!(Claim::of(&result), expected, "{result:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn hook_that_panics_without_a_tenant_leaves_a_broken_commit_unknown() -> Result<()> {
+    let world = World::new().await?;
+    world.sql(SCHEMAS).await?;
+    let url = world.url_at(world.line.port);
+    let pool = pool_with_hooks(&url, "search_path", || Some(TENANT.get()))?;
+    let pool = FencedPool::new(pool).time_limit(8 * SECOND);
+    world.line.break_next_commit(Fault::CutAfter);
+    let result = add_red_parcel(&world, &pool).await;
+    assert_eq!(Claim::of(&result), Claim::Unknown);
+    let message = result.unwrap_err().to_string();
+    assert!(message.contains("its COMMIT failed with"), "{message}");
+    assert_eq!(red_parcels(&world).await?, 1);
+    Ok(())
+}
