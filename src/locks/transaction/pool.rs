@@ -1,6 +1,6 @@
 //! The application's pool, and its settings.
 
-use std::fmt::Display;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,18 +16,21 @@ const DEFAULT_TABLE: &str = "lockwright_fence";
 /// |---|---|
 /// | `PgPool` of sqlx 0.8 | The feature `sqlx-postgres-0_8` |
 /// | `PgPool` of sqlx 0.9 | The feature `sqlx-postgres-0_9`, and Rust 1.94 |
+/// | The pool of another library, or of an older sqlx | An [`Adapter`](super::Adapter) |
 /// | [`FencedPool`] or [`Arc`] of such a pool | |
 ///
-/// This trait is sealed: other crates cannot implement it.
+/// This trait is sealed: other crates implement [`Adapter`](super::Adapter) instead.
 #[diagnostic::on_unimplemented(
     message = "`transaction` cannot use `{Self}` as its pool",
-    note = "pass a `&PgPool` of sqlx: `pool` if that is already a reference, or `&*pool` for a wrapper",
-    note = "for a `PgPool`, enable lockwright's feature `sqlx-postgres-0_8` or `sqlx-postgres-0_9`, to match your sqlx"
+    note = "pass a reference to a `PgPool` of sqlx or to an adapter: `pool` if that is already a reference, or `&*pool` for a wrapper",
+    note = "for a `PgPool`, enable lockwright's feature `sqlx-postgres-0_8` or `sqlx-postgres-0_9`, to match your sqlx",
+    note = "for another library or an older sqlx, wrap its pool in a type that implements `lockwright::sql::Adapter`, whose documentation has examples to copy"
 )]
 pub trait TransactionPool: Sealed {
-    /// The open transaction that the work receives, which is sqlx's `PgTransaction<'c>`.
+    /// The open transaction that the work receives: sqlx's `PgTransaction<'c>`, or an adapter's
+    /// [`Transaction`](super::Transaction).
     type Transaction<'c>;
-    /// The database's error, which is `sqlx::Error`.
+    /// The database's error: `sqlx::Error`, or an adapter's [`Error`](super::Adapter::Error).
     type Error;
 
     #[doc(hidden)]
@@ -41,8 +44,12 @@ pub trait Sealed {}
 
 /// What a transaction needs of a database library. The crate does not export it.
 pub trait Driver: Clone + Send + Sync + 'static {
+    /// Dropping it rolls back.
     type Transaction: Send + 'static;
-    type Error: Display + Send + 'static;
+    type Error: Into<Box<dyn Error + Send + Sync>> + Send + 'static;
+
+    /// Whether the application has written the calls, so that they may be wrong.
+    const IS_ADAPTER: bool;
 
     /// Need not be cancel safe.
     fn begin(&self) -> impl Future<Output = Result<Self::Transaction, Self::Error>> + Send;

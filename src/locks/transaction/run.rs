@@ -151,8 +151,8 @@ impl<D: Driver> Report<D> {
 
 impl<D: Driver> Drop for Report<D> {
     fn drop(&mut self) {
-        if let Some(Err(failure)) = &self.outcome {
-            telemetry::commit_unreported(&self.steps.lock, failure);
+        if let Some(Err(failure)) = self.outcome.take() {
+            telemetry::commit_unreported(&self.steps.lock, &failure.describe());
         }
     }
 }

@@ -25,6 +25,8 @@ macro_rules! impl_pool {
             type Transaction = $sqlx::PgTransaction<'static>;
             type Error = $sqlx::Error;
 
+            const IS_ADAPTER: bool = false;
+
             async fn begin(&self) -> $sqlx::Result<Self::Transaction> {
                 $sqlx::Pool::begin(self).await
             }

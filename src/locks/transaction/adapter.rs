@@ -1,0 +1,259 @@
+//! The pool of any library, through four calls that the application passes on.
+
+use std::error::Error;
+use std::fmt;
+use std::ops::{Deref, DerefMut};
+
+use futures_util::FutureExt;
+use tokio::runtime::Handle;
+use tracing::{Instrument, Span};
+
+use super::fence::Statement;
+use super::pool::{Driver, FencedPool, Sealed, Settings, TransactionPool};
+use super::uncancellable::Uncancellable;
+
+/// Lets [`Lock::transaction`](crate::Lock::transaction) use any asynchronous PostgreSQL library.
+///
+/// Implement it for a wrapper of your pool, and pass a reference to that wrapper, or to a [`FencedPool`]
+/// of it. The work then receives a [`Transaction`], which dereferences to the library's own. It needs no
+/// Cargo feature, but it does need [the fence's table](crate::Lock::transaction). It does not work with
+/// MySQL.
+///
+/// **For SeaORM, deadpool-postgres or diesel-async, copy a file [below](#examples).** sqlx 0.8 and 0.9
+/// need no adapter, only [a feature](TransactionPool).
+///
+/// # How it is called
+///
+/// An adapter only passes calls on. lockwright follows each successful `begin` with one `commit` or
+/// `rollback`, and cancels none of the three unless the runtime shuts down. So the transaction needs no
+/// `Drop`, and only `query` has to be cancel safe. A call that never returns keeps its connection, so
+/// enable TCP keepalives in the pool.
+///
+/// The wrapper is cloned for each transaction, and all clones must share one pool.
+///
+/// | Call | Runs in |
+/// |---|---|
+/// | `begin` and `query`, for a write | The caller's task, so the pool's hooks see its task-local values. If the caller is dropped, another task finishes `begin` |
+/// | `commit` and `rollback` | Another task, without those values |
+/// | `begin`, `query` and `rollback`, to look up the outcome of a failed or slow commit | Another task, without those values |
+///
+/// `begin` must reach the same server in any task. If each tenant has a pool, choose the pool when you
+/// create the wrapper, and not within `begin`.
+///
+/// # Nested transactions
+///
+/// **`commit` and `rollback` must end the whole transaction, whatever the work has left open.** The work
+/// can be cancelled within a nested transaction, or can abandon one and return `Ok`. Find out what your
+/// library does then:
+///
+/// | The library | The adapter |
+/// |---|---|
+/// | Rolls a nested transaction back when it is dropped, as sqlx and SeaORM do | Needs nothing. But if the work leaks one, or moves it out of the closure, the call returns `Ok` without a commit |
+/// | Counts levels, and ends only the innermost one, as Diesel does | Sends `ROLLBACK` itself. If a level is still open, `commit` rolls back and returns an error |
+/// | Does not know that a transaction is open, as tokio-postgres after a plain `BEGIN` | Lends only a `&Client`, because `Client::transaction` would commit the outer transaction |
+///
+/// # Wrong adapters
+///
+/// `Ok` proves a commit only if the adapter is correct. lockwright detects some mistakes:
+///
+/// | Mistake | Result |
+/// |---|---|
+/// | `begin` begins nothing, or `query` runs on the pool instead of the transaction | Work that returns `Ok` gets [`CommitUnknown`](crate::LockError::CommitUnknown). It has run without the fence, and if nothing was begun, its statements are stored even if it fails |
+/// | `commit` or `rollback` returns the connection to the pool in its transaction | The next call on that connection gets [`Refused`](crate::LockError::Refused) |
+/// | `query` returns other values than the statement's | `Refused` |
+/// | `query` leaves out rows | [`RolledBack`](crate::LockError::RolledBack), as if a later holder had written |
+/// | **`commit` returns `Ok` without committing, or hides an error** | **Not detected:** the call returns `Ok` for a lost write |
+/// | **`rollback` commits** | **Not detected:** data is stored despite an error |
+/// | **The work can reach the database past the transaction**, as through a pool in the same type | **Not detected:** those statements are neither fenced nor rolled back |
+///
+/// So test a new adapter with a write that succeeds and one that fails, and read the result on another
+/// connection.
+///
+/// # Compiler errors
+///
+/// | Message | Remedy |
+/// |---|---|
+/// | `only traits defined in the current crate can be implemented` | Wrap the pool in a struct of your own |
+/// | A trait of the library is not implemented for `Transaction<Db>` | Pass `&**tx` or `&mut **tx`, which is the adapter's [`Transaction`](Self::Transaction) |
+/// | `From<_>` is not implemented for the work's error | It needs both `From<LockError>` and `From` of the adapter's [`Error`](Self::Error) |
+/// | `lifetime may not live long enough` in `begin` | Take a connection that owns its pool, as with bb8's `get_owned` |
+///
+/// # Examples
+///
+/// Each of these files has an adapter and a write, and is tested against broken connections, crashes
+/// and failovers. They are in the crate's folder `examples/adapters`.
+///
+/// <details><summary>SeaORM</summary>
+///
+/// ```rs
+#[doc = include_str!("../../../examples/adapters/sea_orm.rs")]
+/// ```
+///
+/// </details>
+/// <details><summary>diesel-async</summary>
+///
+/// ```rs
+#[doc = include_str!("../../../examples/adapters/diesel_async.rs")]
+/// ```
+///
+/// </details>
+/// <details open><summary>tokio-postgres, with deadpool</summary>
+///
+/// ```rs
+#[doc = include_str!("../../../examples/adapters/deadpool_postgres.rs")]
+/// ```
+///
+/// </details>
+#[doc(alias = "SeaORM", alias = "Diesel", alias = "deadpool", alias = "bb8")]
+pub trait Adapter: Clone + Send + Sync + 'static {
+    /// An open transaction, which owns its connection.
+    type Transaction: Send + 'static;
+
+    /// The library's error, or `anyhow::Error`. It must not be a [`LockError`](crate::LockError).
+    type Error: Into<Box<dyn Error + Send + Sync>> + Send + 'static;
+
+    /// Takes a connection from the pool, and begins a transaction on it.
+    ///
+    /// It can also set the isolation level, or apply a tenant with `SET LOCAL`.
+    fn begin(&self) -> impl Future<Output = Result<Self::Transaction, Self::Error>> + Send;
+
+    /// Runs one statement within `transaction`, and returns the value of each row.
+    ///
+    /// `values` are the parameters `$1`, `$2` and so on, of type `text`. Each row has one column, which is
+    /// named `value`, has the type `text`, and is never null. Do not rely on the content of `sql`, which can
+    /// change in any release.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future can be dropped at any point. `rollback` follows on the same transaction.
+    fn query(
+        transaction: &mut Self::Transaction,
+        sql: String,
+        values: Vec<String>,
+    ) -> impl Future<Output = Result<Vec<String>, Self::Error>> + Send;
+
+    /// Commits, and returns the connection to the pool. No `rollback` follows, even after an error.
+    ///
+    /// An error need not mean that nothing was committed, because lockwright looks up the outcome.
+    fn commit(
+        transaction: Self::Transaction,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Rolls back, and returns the connection to the pool. The caller does not wait for this, and an
+    /// error is ignored.
+    fn rollback(
+        transaction: Self::Transaction,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Returns the SQLSTATE of an error that the server has sent, such as `"23505"`.
+    ///
+    /// Implement it if the library exposes that code, and never derive one from a message. The default
+    /// returns `None`. Every result is then still true, but three are less helpful:
+    ///
+    /// | Case | With a SQLSTATE | Without one |
+    /// |---|---|---|
+    /// | The fence's table is missing | [`Refused`](crate::LockError::Refused), with the statement that creates it | The library's error |
+    /// | The work has ignored a failed statement | [`RolledBack`](crate::LockError::RolledBack), which says so | The library's error |
+    /// | PostgreSQL rejects the commit, as for a deferred constraint | The library's error, at once | The same after a lookup, or [`CommitUnknown`](crate::LockError::CommitUnknown) if that gets no connection |
+    fn sqlstate(error: &Self::Error) -> Option<String> {
+        let _ = error;
+        None
+    }
+}
+
+/// The open transaction that the work of [`Lock::transaction`](crate::Lock::transaction) receives from an
+/// [`Adapter`].
+///
+/// It dereferences to the adapter's [`Transaction`](Adapter::Transaction), so the work can call that type's
+/// methods on `tx`. Where the library expects the type itself, pass `&**tx` or `&mut **tx`.
+// The work could receive that type directly, but if it names a lifetime, even `'static`, the compiler
+// cannot prove that the work's future is `Send`.
+pub struct Transaction<A: Adapter> {
+    /// Taken by the commit or the rollback.
+    open: Option<A::Transaction>,
+    runtime: Handle,
+    span: Span,
+}
+
+impl<A: Adapter> Sealed for A {}
+
+#[diagnostic::do_not_recommend]
+impl<A: Adapter> TransactionPool for A {
+    type Transaction<'c> = Transaction<A>;
+    type Error = A::Error;
+    type Driver = Self;
+
+    fn to_fenced(&self) -> FencedPool<Self> {
+        FencedPool {
+            pool: self.clone(),
+            settings: Settings::default(),
+        }
+    }
+}
+
+impl<A: Adapter> Driver for A {
+    type Transaction = Transaction<A>;
+    type Error = A::Error;
+
+    const IS_ADAPTER: bool = true;
+
+    async fn begin(&self) -> Result<Transaction<A>, A::Error> {
+        Ok(Transaction {
+            open: Some(Adapter::begin(self).await?),
+            runtime: Handle::current(),
+            span: Span::current(),
+        })
+    }
+
+    /// The library passes these values as it does the application's own.
+    fn can_prepare(_: &Transaction<A>) -> bool {
+        true
+    }
+
+    async fn query(
+        transaction: &mut Transaction<A>,
+        statement: Statement,
+    ) -> Result<Vec<String>, A::Error> {
+        let values = statement.parameters.unwrap_or_default();
+        <A as Adapter>::query(transaction, statement.sql, values).await
+    }
+
+    async fn commit(mut transaction: Transaction<A>) -> Result<(), A::Error> {
+        let open = transaction.open.take().expect("the transaction is open");
+        Uncancellable::new(<A as Adapter>::commit(open)).await
+    }
+
+    fn sqlstate(error: &A::Error) -> Option<String> {
+        <A as Adapter>::sqlstate(error)
+    }
+}
+
+impl<A: Adapter> Drop for Transaction<A> {
+    fn drop(&mut self) {
+        if let Some(open) = self.open.take() {
+            // Called within the task, because a panic here could abort the process.
+            let rollback = async { A::rollback(open).await }.map(drop);
+            self.runtime.spawn(rollback.instrument(self.span.clone()));
+        }
+    }
+}
+
+impl<A: Adapter> Deref for Transaction<A> {
+    type Target = A::Transaction;
+
+    fn deref(&self) -> &A::Transaction {
+        self.open.as_ref().expect("the transaction is open")
+    }
+}
+
+impl<A: Adapter> DerefMut for Transaction<A> {
+    fn deref_mut(&mut self) -> &mut A::Transaction {
+        self.open.as_mut().expect("the transaction is open")
+    }
+}
+
+impl<A: Adapter> fmt::Debug for Transaction<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction").finish_non_exhaustive()
+    }
+}
