@@ -1,5 +1,5 @@
 //! `Lock::transaction` on real servers. Start at [`fixture`], whose audit compares a call's result with
-//! the database.
+//! the database. [`failures`] has the tests that also run on the adapters.
 //!
 //! With both series of sqlx enabled, this runs on 0.8. `scripts/nightly sqlx` runs it on 0.9.
 #![cfg(any(feature = "sqlx-postgres-0_8", feature = "sqlx-postgres-0_9"))]
@@ -9,20 +9,18 @@ extern crate sqlx_0_8 as sqlx;
 #[cfg(not(feature = "sqlx-postgres-0_8"))]
 extern crate sqlx_0_9 as sqlx;
 
+mod adapter;
 mod backends;
-mod cancellation;
-mod commit;
-mod crashes;
-mod fence;
-mod fixture;
+mod failures;
 mod invalidation;
 mod large_work;
+mod library;
 mod limits;
-mod line;
 mod lookups;
 mod nesting;
 mod settings;
 mod shapes;
-mod soak;
+mod table;
 mod tenants;
-mod work;
+
+use failures::{fixture, line};

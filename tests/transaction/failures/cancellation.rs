@@ -7,20 +7,20 @@ use std::task::Poll;
 use anyhow::Result;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use sqlx::Connection;
 use support::logs;
 use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Claim, Host, SECOND, World, assert_rolled_back, increment, sql};
+use crate::fixture::{Claim, Host, SECOND, World, assert_rolled_back, increment};
+use crate::library::{close, nest, take_connection};
 use crate::line::Fault;
 
 /// A write with a savepoint that fails, and one that succeeds.
 fn write_with_savepoints(host: &Host, id: i64) -> BoxFuture<'static, Result<()>> {
     let write = host.cache.write(&0).transaction(&host.fenced(), async move |tx| {
         increment(tx, id, ready(Ok(()))).await?;
-        let _ = sql(&mut *tx.begin().await?, "SELECT 1 / 0").await;
-        Ok(tx.begin().await?.commit().await?)
+        let _ = nest(tx, "SELECT 1 / 0", ready(Ok(())).boxed()).await;
+        nest(tx, "SELECT 1", ready(Ok(())).boxed()).await
     });
     write.boxed()
 }
@@ -41,7 +41,7 @@ async fn caller_can_be_dropped_at_each_suspension() -> Result<()> {
         });
         let result = result.await;
         // The pool's only connection must come back outside any transaction.
-        drop(host.pool.acquire().await?);
+        drop(take_connection(&host.pool).await?);
         world.audit(id, result.as_ref().map_or(Claim::Unknown, Claim::of)).await?;
         if let Some(result) = result {
             assert!(id > 1, "the caller was never dropped");
@@ -64,9 +64,9 @@ async fn caller_can_be_dropped_during_each_request() -> Result<()> {
             () = world.line.until_frozen() => None,
         };
         world.line.thaw();
-        drop(host.pool.acquire().await?);
+        drop(take_connection(&host.pool).await?);
         world.audit(id, result.as_ref().map_or(Claim::Unknown, Claim::of)).await?;
-        host.pool.close().await;
+        close(host.pool).await;
         if let Some(result) = result {
             assert!(id > 10, "the caller was dropped only {id} times");
             return result;
@@ -110,6 +110,24 @@ async fn failed_commit_is_logged_only_if_its_caller_has_gone() -> Result<()> {
     }
     eventually("the warning", || warnings().len() == 1).await;
     assert!(warnings()[0].contains(r#"lock="account:0""#));
+    world.audit(1, Claim::NotCommitted).await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn log_of_a_rejected_commit_has_its_cause_once() -> Result<()> {
+    let world = World::new().await?;
+    let (_logs, blocker) = (logs::collect(), world.block_commit(1).await?);
+    tokio::select! {
+        result = world.a.write_with(1, ready(Ok(())), "INSERT INTO ledger VALUES (1)") => {
+            panic!("the commit was not blocked: {result:?}");
+        }
+        () = world.until_commit_is_blocked() => drop(blocker),
+    }
+    let warning = || logs::thread_lines().into_iter().find(|it| it.contains("caller has gone"));
+    eventually("the warning", || warning().is_some()).await;
+    let warning = warning().unwrap();
+    assert_eq!(warning.matches("duplicate key").count(), 1, "{warning}");
     world.audit(1, Claim::NotCommitted).await
 }
 

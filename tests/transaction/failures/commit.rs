@@ -9,19 +9,19 @@ use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 
 use crate::fixture::{Claim, Host, Paused, SECOND, World, assert_rolled_back, connect, sql, until};
+use crate::library::{HAS_SQLSTATE, is_duplicate, query, take_connection};
 use crate::line::{Fault, Line};
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn rejected_commit_returns_the_error_of_sqlx() -> Result<()> {
+async fn rejected_commit_returns_the_error_of_the_library() -> Result<()> {
     let world = World::new().await?;
     let result = world.a.write_with(1, ready(Ok(())), "INSERT INTO ledger VALUES (1)").await;
-    let error = result.as_ref().unwrap_err().downcast_ref::<sqlx::Error>().unwrap();
-    assert!(error.as_database_error().unwrap().is_unique_violation());
+    assert!(result.as_ref().is_err_and(is_duplicate), "{result:?}");
     world.expect(Claim::NotCommitted, &result).await
 }
 
-/// Another request takes the pool's only connection, so the outcome could not be looked up.
+/// Another request takes the pool's only connection, so only the SQLSTATE can tell the outcome.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn rejected_commit_needs_no_second_connection() -> Result<()> {
@@ -29,10 +29,14 @@ async fn rejected_commit_needs_no_second_connection() -> Result<()> {
     let host = world.small_host().await?.with_limit(8 * SECOND);
     let duplicate = |pause| host.write_with(1, pause, "INSERT INTO ledger VALUES (1)");
     let write = Paused::start(duplicate).await;
-    let (taken, result) = tokio::join!(biased; host.pool.acquire(), write.finish());
+    let (taken, result) = tokio::join!(biased; take_connection(&host.pool), write.finish());
     assert_eq!(world.line.outcome_queries(), 0);
     drop(taken?);
-    world.expect(Claim::NotCommitted, &result).await
+    assert!(!world.has_committed(1).await?);
+    match HAS_SQLSTATE {
+        true => world.expect(Claim::NotCommitted, &result).await,
+        false => world.expect(Claim::Unknown, &result).await,
+    }
 }
 
 /// With one connection, the outcome has to be looked up on its replacement.
@@ -103,10 +107,10 @@ async fn slow_rejection_keeps_its_error() -> Result<()> {
     })
     .await;
     // Otherwise a query could overtake the reply.
-    let others = try_join_all((0..3).map(|_| world.a.pool.acquire())).await?;
+    let others = try_join_all((0..3).map(|_| take_connection(&world.a.pool))).await?;
     rival.commit().await?;
-    let error = write.await?.unwrap_err().downcast::<sqlx::Error>()?;
-    assert!(error.as_database_error().unwrap().is_unique_violation());
+    let result = write.await?;
+    assert!(result.as_ref().is_err_and(is_duplicate), "{result:?}");
     drop(others);
     Ok(())
 }
@@ -150,7 +154,7 @@ async fn id_that_is_reused_after_a_crash_proves_nothing() -> Result<()> {
         world.line.break_next_commit_and_freeze(Fault::CutBefore);
         let (tell, id) = oneshot::channel();
         let write = world.a.client.lock("a").transaction(&world.a.fenced(), async |tx| {
-            anyhow::Ok(tell.send(sql(&mut **tx, "SELECT txid_current()").await?).is_ok())
+            anyhow::Ok(tell.send(query(tx, "SELECT txid_current() AS value", &[]).await?).is_ok())
         });
         let (write, id) = (tokio::spawn(write), id.await?);
         with_timeout("the commit", world.line.until_frozen()).await;

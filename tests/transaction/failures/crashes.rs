@@ -32,7 +32,7 @@ async fn is_worker() -> Result<bool> {
 async fn start_worker(world: &World, test: &str, limit: Duration) -> Worker {
     let (locks, database) = (world.redis.url(), world.url_at(world.line.port));
     let config = format!("{locks} {database} {}", limit.as_secs());
-    let mut worker = Worker::start(&format!("crashes::{test}"), &config);
+    let mut worker = Worker::start(&format!("failures::crashes::{test}"), &config);
     worker.wait_for("written").await;
     worker
 }

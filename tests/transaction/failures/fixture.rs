@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use lockwright::sql::FencedPool;
 use lockwright::{Client, KeyedCache, Lock, LockError};
 use sqlx::postgres::PgPoolOptions;
-use sqlx::{Executor, PgConnection, PgPool, PgTransaction, Postgres, Row, query, query_scalar};
+use sqlx::{Executor, PgPool, PgTransaction, Postgres, Row, query_scalar};
 use support::server::Server;
 use support::service::{Service, StaticService};
 use support::time::with_timeout;
@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use crate::library::{self, Connection, Pool, Tx, execute, query};
 use crate::line::Line;
 
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -39,6 +40,8 @@ const SCHEMA: &str = "
         AS 'BEGIN PERFORM pg_advisory_xact_lock(NEW.id); RETURN NULL; END';
     CREATE CONSTRAINT TRIGGER slow_commit AFTER INSERT ON ledger
         INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait_for_test()";
+
+pub const VERSION: &str = "SELECT version AS value FROM account WHERE id = $1";
 
 /// Runs SQL without preparing it, and returns the first value if that is a `BIGINT`.
 pub fn sql<'c>(
@@ -69,6 +72,14 @@ pub enum Claim {
     Committed,
     NotCommitted,
     Unknown,
+}
+
+/// What becomes of a nested transaction that the work has dropped before it returns `Ok`.
+#[allow(dead_code, reason = "each library has one of these")]
+pub enum Abandoned {
+    IsRolledBack,
+    IsCommitted,
+    FailsTheWrite,
 }
 
 impl Claim {
@@ -112,11 +123,21 @@ pub fn assert_rolled_back<'a, T>(result: &'a Result<T>, phrase: &str) -> &'a Loc
     error
 }
 
+/// Without a SQLSTATE, lockwright cannot explain a failure, and returns the library's own error.
+#[track_caller]
+pub fn assert_unexplained<T>(result: &Result<T>, phrase: &str) {
+    let Err(error) = result else {
+        panic!("the call has succeeded");
+    };
+    assert!(!error.is::<LockError>(), "{error}");
+    assert!(format!("{error:#}").contains(phrase), "{error:#}");
+}
+
 /// One process of the application.
 #[derive(Clone)]
 pub struct Host {
     pub client: Client,
-    pub pool: PgPool,
+    pub pool: Pool,
     /// The version of each account.
     pub cache: KeyedCache<i64, i64>,
     pub time_limit: Duration,
@@ -132,11 +153,11 @@ impl Host {
     pub async fn connect(locks: &str, database: &str, pool_size: u32) -> Result<Self> {
         Ok(Self::new(
             Client::connect(locks).await?,
-            connect(database, pool_size).await?,
+            library::connect(database, pool_size).await?,
         ))
     }
 
-    pub fn new(client: Client, pool: PgPool) -> Self {
+    pub fn new(client: Client, pool: Pool) -> Self {
         Self {
             cache: client.cache("account", 100).keyed(),
             time_limit: GENEROUS_LIMIT,
@@ -160,7 +181,7 @@ impl Host {
         }
     }
 
-    pub fn fenced(&self) -> FencedPool<PgPool> {
+    pub fn fenced(&self) -> FencedPool<Pool> {
         FencedPool::new(self.pool.clone()).time_limit(self.time_limit)
     }
 
@@ -180,10 +201,10 @@ impl Host {
         between: impl Future<Output = Result<()>> + Send + 'static,
         last: &'static str,
     ) -> BoxFuture<'static, Result<()>> {
-        let work = async move |tx: &mut PgTransaction<'_>| {
+        let work = async move |tx: &mut Tx<'_>| {
             increment(tx, id, between).await?;
             if !last.is_empty() {
-                let _ = sql(&mut **tx, last).await;
+                let _ = execute(tx, last).await;
             }
             Ok(())
         };
@@ -196,31 +217,30 @@ impl Host {
 
     pub async fn cached(&self, id: i64) -> Result<i64> {
         let pool = self.pool.clone();
-        let load = move || async move { version(&pool, id).await };
+        let load = move || async move { library::read(&pool, VERSION, id).await };
         Ok(*with_timeout("a lookup", self.cache.get_with(&id, load)).await?)
     }
 }
 
 pub async fn version(on: impl Executor<'_, Database = Postgres>, id: i64) -> Result<i64> {
-    Ok(query_scalar("SELECT version FROM account WHERE id = $1")
-        .bind(id)
-        .fetch_one(on)
-        .await?)
+    Ok(query_scalar(VERSION).bind(id).fetch_one(on).await?)
 }
 
 /// The statements of the write `id`.
 pub async fn increment(
-    tx: &mut PgConnection,
+    tx: &mut Connection,
     id: i64,
     between: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let seen = version(&mut *tx, 0).await?;
+    let seen = query(tx, VERSION, &[0]).await?;
     between.await?;
-    query("UPDATE account SET version = $1 WHERE id = 0")
-        .bind(seen + 1)
-        .execute(&mut *tx)
-        .await?;
-    query("INSERT INTO ledger VALUES ($1)").bind(id).execute(tx).await?;
+    query(
+        tx,
+        "UPDATE account SET version = $1 WHERE id = 0",
+        &[seen + 1],
+    )
+    .await?;
+    query(tx, "INSERT INTO ledger VALUES ($1)", &[id]).await?;
     Ok(())
 }
 

@@ -117,7 +117,8 @@ impl Line {
         self.state.lock().unwrap().requests
     }
 
-    /// Returns how often a client has asked for the outcome of a commit.
+    /// Returns how often a client has asked for the outcome of the latest commit. It counts the
+    /// transactions since then, because a library can prepare that query and send its text only once.
     pub fn outcome_queries(&self) -> usize {
         self.state.lock().unwrap().outcome_queries
     }
@@ -129,13 +130,14 @@ impl Line {
     fn on_request(&self, request: &[u8]) -> Option<Fault> {
         let mut state = self.state.lock().unwrap();
         state.requests += 1;
-        state.outcome_queries += usize::from(request.windows(11).any(|it| it == b"txid_status"));
+        state.outcome_queries += usize::from(request.ends_with(b"BEGIN\0"));
         if state.freezes_at_request == Some(state.requests) {
             self.freeze();
         }
         if !request.ends_with(b"COMMIT\0") {
             return None;
         }
+        state.outcome_queries = 0;
         let random = state.random_faults.as_mut().map(|rng| rng.usize(..120));
         let random = || [Fault::CutBefore, Fault::CutAfter, Fault::Late].get(random?).copied();
         let fault = state.next_fault.take().or_else(random)?;

@@ -11,13 +11,17 @@ use anyhow::{Result, anyhow, bail};
 use fastrand::Rng;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
-use sqlx::{PgTransaction, query, query_as, query_scalar};
+use sqlx::query_scalar;
 use support::progress::Progress;
 use support::service::Service;
 use support::worker::{self, Worker};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{Claim, Host, SECOND, World, sql};
+use crate::fixture::{Claim, Host, SECOND, VERSION, World};
+use crate::library::{COMMITS_OF_LONG_SOAK, Tx, execute, query};
+
+const BALANCE: &str = "SELECT balance AS value FROM account WHERE id = $1";
+const UPDATE: &str = "UPDATE account SET version = $2, balance = $3 WHERE id = $1";
 
 const ACCOUNTS: i64 = 16;
 /// That of `Host::with_short_lease`.
@@ -44,27 +48,20 @@ async fn keep_writing(host: &Host, mut rng: Rng) {
     loop {
         let (id, from, fate) = (rng.i64(0..), rng.i64(0..ACCOUNTS), rng.u8(..100));
         let to = (from + rng.i64(1..ACCOUNTS)) % ACCOUNTS;
-        let work = async move |tx: &mut PgTransaction<'_>| {
+        let work = async move |tx: &mut Tx<'_>| {
             let mut versions = String::new();
             for account in [from.min(to), from.max(to)] {
-                let select = query_as("SELECT version, balance FROM account WHERE id = $1");
-                let (version, balance): (i64, i64) =
-                    select.bind(account).fetch_one(&mut **tx).await?;
+                let version = query(tx, VERSION, &[account]).await?;
+                let balance = query(tx, BALANCE, &[account]).await?;
                 let change = if account == from { -5 } else { 5 };
-                let update = query("UPDATE account SET version = $2, balance = $3 WHERE id = $1");
-                update
-                    .bind(account)
-                    .bind(version + 1)
-                    .bind(balance + change)
-                    .execute(&mut **tx)
-                    .await?;
+                query(tx, UPDATE, &[account, version + 1, balance + change]).await?;
                 versions += &format!(" {account} {}", version + 1);
             }
-            query("INSERT INTO ledger VALUES ($1)").bind(id).execute(&mut **tx).await?;
+            query(tx, "INSERT INTO ledger VALUES ($1)", &[id]).await?;
             match fate {
                 0 | 1 => bail!("declined"),
                 2 => std::panic::resume_unwind(Box::new("planned")),
-                3 => drop(sql(&mut **tx, "SELECT 1 / 0").await),
+                3 => drop(execute(tx, "SELECT 1 / 0").await),
                 4 => sleep(Duration::from_millis(100)).await,
                 _ => {}
             }
@@ -248,15 +245,20 @@ async fn soak(test: &str, commits: usize, commits_per_fault: Range<usize>) -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn results_agree_with_the_database() -> Result<()> {
-    soak("soak::results_agree_with_the_database", 400, 50..70).await
+    soak(
+        "failures::soak::results_agree_with_the_database",
+        400,
+        50..70,
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: 50,000 commits"]
+#[ignore = "long: thousands of commits"]
 async fn results_agree_with_the_database_nightly() -> Result<()> {
     soak(
-        "soak::results_agree_with_the_database_nightly",
-        50_000,
+        "failures::soak::results_agree_with_the_database_nightly",
+        COMMITS_OF_LONG_SOAK,
         100..500,
     )
     .await

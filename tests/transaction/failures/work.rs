@@ -5,12 +5,13 @@ use std::future::{pending, ready};
 use anyhow::{Result, anyhow};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError, Owner};
-use sqlx::Connection;
 use support::time::with_timeout;
 
 use crate::fixture::{
-    Claim, SECOND, World, assert_refused, assert_rolled_back, increment, lock_error, sql,
+    Claim, SECOND, World, assert_refused, assert_rolled_back, assert_unexplained, increment,
+    lock_error,
 };
+use crate::library::{HAS_SQLSTATE, take_connection};
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
@@ -80,7 +81,7 @@ async fn hung_statement_does_not_keep_the_fence() -> Result<()> {
 #[ignore = "needs PostgreSQL and Redis"]
 async fn exhausted_pool_fails_at_the_limit() -> Result<()> {
     let world = World::new().await?;
-    let taken = try_join_all((0..4).map(|_| world.a.pool.acquire())).await?;
+    let taken = try_join_all((0..4).map(|_| take_connection(&world.a.pool))).await?;
     let result = with_timeout("the limit", world.a.with_limit(SECOND).write(1)).await;
     assert!(assert_rolled_back(&result, "it took over 1s").is_retryable());
     drop(taken);
@@ -92,20 +93,11 @@ async fn exhausted_pool_fails_at_the_limit() -> Result<()> {
 async fn ignored_failure_is_not_reported_as_a_commit() -> Result<()> {
     let world = World::new().await?;
     let result = world.a.write_with(1, ready(Ok(())), "SELECT 1 / 0").await;
-    assert!(!assert_rolled_back(&result, "the work ignored that error").is_retryable());
+    match HAS_SQLSTATE {
+        true => assert!(!assert_rolled_back(&result, "the work ignored that error").is_retryable()),
+        false => assert_unexplained(&result, "current transaction is aborted"),
+    }
     world.expect(Claim::NotCommitted, &result).await
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL and Redis"]
-async fn savepoint_recovers_from_a_failure() -> Result<()> {
-    let world = World::new().await?;
-    let write = world.a.cache.write(&0).transaction(&world.a.fenced(), async |tx| {
-        increment(tx, 1, ready(Ok(()))).await?;
-        assert!(sql(&mut *tx.begin().await?, "SELECT 1 / 0").await.is_err());
-        Ok(())
-    });
-    world.expect(Claim::Committed, &write.await).await
 }
 
 #[tokio::test]
@@ -116,7 +108,7 @@ async fn work_that_ends_the_transaction_has_an_unknown_outcome() -> Result<()> {
         let result = world.a.write_with(id, ready(Ok(())), last).await;
         let error = lock_error(&result);
         assert!(matches!(error, LockError::CommitUnknown { lock, .. } if lock == "account:0"));
-        assert!(error.to_string().contains("the work has ended it") && !error.is_retryable());
+        assert!(error.to_string().contains("send no COMMIT or ROLLBACK") && !error.is_retryable());
         world.audit(id, Claim::Unknown).await?;
     }
     Ok(())
