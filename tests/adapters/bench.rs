@@ -1,0 +1,149 @@
+//! A write of one statement through each adapter, beside the same on sqlx.
+//!
+//! ```sh
+//! cargo bench -p adapters --features libraries
+//! ```
+//!
+//! The libraries take turns on one server, so drift affects them alike. Each ratio is a median over
+//! those rounds. PostgreSQL does not flush, because a disk would hide the differences.
+
+#[expect(dead_code, reason = "the example's write has two statements")]
+#[path = "../../examples/adapters"]
+mod examples {
+    pub mod deadpool_postgres;
+    pub mod diesel_async;
+    pub mod sea_orm;
+}
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use deadpool_postgres::Manager;
+use deadpool_postgres::tokio_postgres::NoTls;
+use diesel::ExpressionMethods;
+use diesel_async::RunQueryDsl;
+use diesel_async::pooled_connection::{AsyncDieselConnectionManager, deadpool};
+use examples::diesel_async::account;
+use lockwright::{Client, Lock};
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DbBackend, Statement};
+use sqlx::postgres::PgPoolOptions;
+use sqlx::{Executor, PgPool};
+use support::server::Server;
+use support::service::Service;
+
+const ROUNDS: usize = 15;
+const ROUND: Duration = Duration::from_millis(300);
+
+const SCHEMA: &str = "
+    CREATE TABLE lockwright_fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL);
+    CREATE TABLE account (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL);
+    INSERT INTO account VALUES (1, 0)";
+const UPDATE: &str = "UPDATE account SET balance = balance + 1 WHERE id = $1";
+
+/// Each has one connection, and otherwise its library's default settings.
+enum Pool {
+    Sqlx(PgPool),
+    SeaOrm(examples::sea_orm::Db),
+    Deadpool(examples::deadpool_postgres::Db),
+    Diesel(examples::diesel_async::Db),
+}
+
+impl Pool {
+    async fn connect_all(url: &str) -> Result<[Self; 4]> {
+        let sea_orm = ConnectOptions::new(url).max_connections(1).to_owned();
+        let deadpool = deadpool_postgres::Pool::builder(Manager::new(url.parse()?, NoTls));
+        let diesel = deadpool::Pool::builder(AsyncDieselConnectionManager::new(url));
+        Ok([
+            Self::Sqlx(PgPoolOptions::new().max_connections(1).connect(url).await?),
+            Self::SeaOrm(examples::sea_orm::Db(Database::connect(sea_orm).await?)),
+            Self::Deadpool(examples::deadpool_postgres::Db(
+                deadpool.max_size(1).build()?,
+            )),
+            Self::Diesel(examples::diesel_async::Db(diesel.max_size(1).build()?)),
+        ])
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Sqlx(_) => "sqlx",
+            Self::SeaOrm(_) => "SeaORM",
+            Self::Deadpool(_) => "deadpool-postgres",
+            Self::Diesel(_) => "diesel-async",
+        }
+    }
+
+    async fn write(&self, lock: &Lock) -> Result<()> {
+        match self {
+            Self::Sqlx(pool) => {
+                let write = lock.transaction(pool, async |tx| {
+                    sqlx::query(UPDATE).bind(1_i64).execute(&mut **tx).await?;
+                    Ok(())
+                });
+                write.await
+            }
+            Self::SeaOrm(db) => {
+                let write = lock.transaction(db, async |tx| {
+                    let id = [1_i64.into()];
+                    let update = Statement::from_sql_and_values(DbBackend::Postgres, UPDATE, id);
+                    tx.execute_raw(update).await?;
+                    Ok(())
+                });
+                write.await
+            }
+            Self::Deadpool(db) => {
+                let write = lock.transaction(db, async |tx| {
+                    tx.execute(&tx.prepare_cached(UPDATE).await?, &[&1_i64]).await?;
+                    Ok(())
+                });
+                write.await
+            }
+            Self::Diesel(db) => {
+                let write = lock.transaction(db, async |tx| {
+                    let update = diesel::update(account::table).filter(account::id.eq(1));
+                    update.set(account::balance.eq(account::balance + 1)).execute(tx).await?;
+                    Ok(())
+                });
+                write.await
+            }
+        }
+    }
+
+    /// Returns the writes a second of one round.
+    async fn rate(&self, lock: &Lock) -> Result<f64> {
+        let (started, mut writes) = (Instant::now(), 0.0);
+        while started.elapsed() < ROUND {
+            self.write(lock).await?;
+            writes += 1.0;
+        }
+        Ok(writes / started.elapsed().as_secs_f64())
+    }
+}
+
+fn median(figures: impl Iterator<Item = f64>) -> f64 {
+    let mut figures = Vec::from_iter(figures);
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let (redis, postgres) = (Server::start(), Service::postgres());
+    PgPool::connect(&postgres.url()).await?.execute(SCHEMA).await?;
+    let pools = Pool::connect_all(&postgres.url()).await?;
+    let lock = Client::connect(redis.url()).await?.lock("account:1");
+    let mut rounds = [[0.0; 4]; ROUNDS + 1];
+    for round in &mut rounds {
+        for (rate, pool) in round.iter_mut().zip(&pools) {
+            *rate = pool.rate(&lock).await?;
+        }
+    }
+    // The first round is the warm-up.
+    let rounds = &rounds[1..];
+    println!("| | Writes a second | vs sqlx |");
+    for (index, pool) in pools.iter().enumerate() {
+        let rate = median(rounds.iter().map(|round| round[index]));
+        let ratio = median(rounds.iter().map(|round| round[index] / round[0]));
+        println!("| {} | {rate:.0} | {ratio:.2}x |", pool.name());
+    }
+    Ok(())
+}
