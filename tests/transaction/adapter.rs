@@ -25,6 +25,7 @@ enum Flaw {
     BeginsNothing,
     QueriesThePool,
     CommitsNothing,
+    PanicsAfterItsCommit,
     RollsBackNothing,
     QuotesItsValues,
     ReturnsOneRow,
@@ -124,7 +125,10 @@ impl Adapter for Db {
     }
 
     async fn commit(tx: Open<'static>) -> Result<()> {
-        tx.end("COMMIT", Flaw::CommitsNothing).await
+        let flaw = tx.db.flaw;
+        tx.end("COMMIT", Flaw::CommitsNothing).await?;
+        assert_ne!(flaw, Some(Flaw::PanicsAfterItsCommit));
+        Ok(())
     }
 
     async fn rollback(tx: Open<'static>) -> Result<()> {
@@ -232,6 +236,14 @@ async fn empty_commit_is_detected_by_the_next_call() -> Result<()> {
         "still in an earlier transaction",
     );
     world.audit(1, Claim::NotCommitted).await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn outcome_of_a_commit_that_panics_is_looked_up() -> Result<()> {
+    let world = World::new().await?;
+    let db = Db::connect(&world, Some(Flaw::PanicsAfterItsCommit), 1).await?;
+    world.expect(Claim::Committed, &write(&world, &db, 1).await).await
 }
 
 /// Otherwise the next call would commit the declined write.

@@ -5,7 +5,7 @@ use lockwright::sql::FencedPool;
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{PgConnection, PgPool, query, query_scalar};
 
-use crate::fixture::{Claim, SECOND, World, sql};
+use crate::fixture::{Claim, Host, SECOND, World, sql};
 use crate::line::Fault;
 
 tokio::task_local!(static TENANT: &'static str);
@@ -115,4 +115,18 @@ async fn hook_that_panics_without_a_tenant_leaves_a_broken_commit_unknown() -> R
     assert!(message.contains("its COMMIT failed with"), "{message}");
     assert_eq!(red_parcels(&world).await?, 1);
     Ok(())
+}
+
+/// The work could not take that lock, because it would end before the commit.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn hook_can_take_a_lock() -> Result<()> {
+    let world = World::new().await?;
+    let credentials = world.a.client.lock("credentials");
+    let options = PgPoolOptions::new().after_connect(move |_, _| {
+        let refresh = credentials.with(async |_| ());
+        Box::pin(async { refresh.await.map_err(|it| sqlx::Error::Protocol(it.to_string())) })
+    });
+    let pool = options.connect_lazy(&world.direct_url())?;
+    Host::new(world.a.client.clone(), pool).touch(world.a.client.lock("a")).await
 }

@@ -82,7 +82,9 @@ where
     );
     let prepare = async {
         let mut open = steps.open(&held).await.map_err(Failure::convert::<E>)?;
-        let output = boxed(|| work(&mut open.transaction)).await?;
+        // The rules of a transaction apply only to the work, and not to the pool's hooks.
+        let started = call.enter(|| boxed(|| work(&mut open.transaction)));
+        let output = call.stack().scope(started).await?;
         steps.check(&mut open).await.map_err(Failure::convert::<E>)?;
         // If the task has given up, this rolls back, and the task reports that.
         let _ = submit.send(open);
@@ -91,7 +93,7 @@ where
     let prepared = tokio::select! {
         biased;
         () = sleep_until(deadline) => Err(steps.overdue().into()),
-        prepared = call.stack().scope(prepare).instrument(span) => prepared,
+        prepared = prepare.instrument(span) => prepared,
     };
     drop((call, invalidations));
 

@@ -39,6 +39,25 @@ async fn rejected_commit_needs_no_second_connection() -> Result<()> {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn error_of_a_deferred_trigger_is_a_rejection_too() -> Result<()> {
+    let world = World::new().await?;
+    for (id, body) in [
+        (1, "RAISE 'overdrawn'"),
+        (2, "PERFORM 1 / 0"),
+        (3, "RAISE lock_not_available"),
+    ] {
+        let function =
+            "CREATE OR REPLACE FUNCTION wait_for_test() RETURNS trigger LANGUAGE plpgsql";
+        world.sql(format!("{function} AS $$ BEGIN {body}; END $$")).await?;
+        assert_eq!(Claim::of(&world.a.write(id).await), Claim::NotCommitted);
+        assert_eq!(world.line.outcome_queries() == 0, HAS_SQLSTATE, "{body}");
+        assert!(!world.has_committed(id).await?);
+    }
+    Ok(())
+}
+
 /// With one connection, the outcome has to be looked up on its replacement.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
