@@ -2,7 +2,10 @@
 //!
 //! lockwright needs no feature for it. The application needs:
 //!
-//!     deadpool-postgres = "0.14"
+//! ```toml
+//! anyhow = "1"
+//! deadpool-postgres = "0.14"
+//! ```
 
 use std::ops::Deref;
 
@@ -11,6 +14,8 @@ use deadpool_postgres::{Object, Pool, PoolError};
 use lockwright::Client;
 use lockwright::sql::Adapter;
 
+/// Give the pool a `wait_timeout` and a `create_timeout`. Otherwise, calls that were cancelled during an
+/// outage stay in its queue.
 #[derive(Clone)]
 pub struct Db(pub Pool);
 

@@ -2,9 +2,11 @@
 //!
 //! lockwright needs no feature for it. The application needs:
 //!
-//!     anyhow = "1"
-//!     diesel = "2.4"
-//!     diesel-async = { version = "0.10", features = ["deadpool", "postgres"] }
+//! ```toml
+//! anyhow = "1"
+//! diesel = "2.4"
+//! diesel-async = { version = "0.10", features = ["deadpool", "postgres"] }
+//! ```
 
 use anyhow::{Result, bail};
 use diesel::sql_types::Text;
@@ -17,6 +19,8 @@ use diesel_async::{
 use lockwright::Client;
 use lockwright::sql::Adapter;
 
+/// Give the pool a `wait_timeout` and a `create_timeout`. Otherwise, calls that were cancelled during an
+/// outage stay in its queue.
 #[derive(Clone)]
 pub struct Db(pub Pool<AsyncPgConnection>);
 
@@ -28,7 +32,8 @@ struct Row {
     value: String,
 }
 
-// Diesel's errors have no SQLSTATE, so this leaves out `sqlstate`.
+// Diesel's errors have no SQLSTATE, so this leaves out `sqlstate`. It reads and resets the state of
+// Diesel's transaction manager through two methods that are public, but hidden from the documentation.
 impl Adapter for Db {
     type Transaction = Connection;
     type Error = anyhow::Error;
@@ -60,11 +65,12 @@ impl Adapter for Db {
 }
 
 /// Ends all levels of the transaction. Diesel's own methods end only the innermost one, which is not
-/// ours if a nested transaction was cancelled.
+/// ours if a nested transaction was cancelled. Diesel's `Instrumentation` gets no event for this.
 async fn end(mut tx: Connection, statement: &str) -> Result<()> {
-    let result = tx.batch_execute(statement).await;
+    tx.batch_execute(statement).await?;
+    // Without this, as after an error, the pool replaces the connection.
     *tx.transaction_state() = AnsiTransactionManager::default();
-    Ok(result?)
+    Ok(())
 }
 
 diesel::table! {

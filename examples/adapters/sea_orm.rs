@@ -2,7 +2,10 @@
 //!
 //! lockwright needs no feature for it. The application needs:
 //!
-//!     sea-orm = { version = "2", features = ["runtime-tokio", "sqlx-postgres"] }
+//! ```toml
+//! anyhow = "1"
+//! sea-orm = { version = "2", features = ["runtime-tokio", "sqlx-postgres"] }
+//! ```
 
 use lockwright::Client;
 use lockwright::sql::Adapter;
@@ -34,6 +37,9 @@ impl Adapter for Db {
     }
 
     async fn commit(tx: DatabaseTransaction) -> Result<(), DbErr> {
+        // If a nested transaction has outlived the work, `commit` only releases its savepoint, and reports
+        // success. So it gets an empty transaction to end.
+        tx.execute_unprepared("COMMIT; BEGIN").await?;
         tx.commit().await
     }
 

@@ -29,7 +29,7 @@ mod library {
     pub const HAS_SQLSTATE: bool = true;
     pub const ABANDONED: Abandoned = Abandoned::IsRolledBack;
     pub const COMMITS_OF_LONG_SOAK: usize = 5000;
-    pub const ROUND_TRIPS: usize = 7;
+    pub const ROUND_TRIPS: usize = 8;
     pub const POOLER_OPTIONS: &str = "&statement-cache-capacity=0";
 
     pub async fn connect(url: &str, size: u32) -> Result<Db> {
@@ -86,4 +86,16 @@ mod library {
         let error = error.downcast_ref().and_then(DbErr::sql_err);
         matches!(error, Some(SqlErr::UniqueConstraintViolation(_)))
     }
+}
+
+/// SeaORM's own `commit` would then only release the savepoint.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn nested_transaction_that_outlives_the_work_loses_no_write() -> anyhow::Result<()> {
+    let world = fixture::World::new().await?;
+    let write = world.a.cache.write(&0).transaction(&world.a.fenced(), async |tx| {
+        fixture::increment(tx, 1, async { Ok(()) }).await?;
+        anyhow::Ok(sea_orm::TransactionTrait::begin(&**tx).await?)
+    });
+    world.expect(fixture::Claim::Committed, &write.await.map(drop)).await
 }

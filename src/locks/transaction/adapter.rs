@@ -26,8 +26,8 @@ use super::uncancellable::Uncancellable;
 ///
 /// An adapter only passes calls on. lockwright follows each successful `begin` with one `commit` or
 /// `rollback`, and cancels none of the three unless the runtime shuts down. So the transaction needs no
-/// `Drop`, and only `query` has to be cancel safe. A call that never returns keeps its connection, so
-/// enable TCP keepalives in the pool.
+/// `Drop`, and only `query` has to be cancel safe. Only the pool can end a call that never returns, so give
+/// it TCP keepalives, and timeouts for connecting and for waiting. deadpool has no timeouts by default.
 ///
 /// The wrapper is cloned for each transaction, and all clones must share one pool.
 ///
@@ -48,7 +48,8 @@ use super::uncancellable::Uncancellable;
 ///
 /// | The library | The adapter |
 /// |---|---|
-/// | Rolls a nested transaction back when it is dropped, as sqlx and SeaORM do | Needs nothing. But if the work leaks one, or moves it out of the closure, the call returns `Ok` without a commit |
+/// | Rolls a nested transaction back when it is dropped, as sqlx does | Needs nothing, if the nested one borrows the outer one. The [limits](crate::Lock::transaction) of sqlx apply |
+/// | Lets a nested transaction outlive the work, as SeaORM does | Sends `COMMIT` itself, because the library's `commit` would only release a savepoint |
 /// | Counts levels, and ends only the innermost one, as Diesel does | Sends `ROLLBACK` itself. If a level is still open, `commit` rolls back and returns an error |
 /// | Does not know that a transaction is open, as tokio-postgres after a plain `BEGIN` | Lends only a `&Client`, because `Client::transaction` would commit the outer transaction |
 ///
@@ -59,10 +60,10 @@ use super::uncancellable::Uncancellable;
 /// | Mistake | Result |
 /// |---|---|
 /// | `begin` begins nothing, or `query` runs on the pool instead of the transaction | Work that returns `Ok` gets [`CommitUnknown`](crate::LockError::CommitUnknown). It has run without the fence, and if nothing was begun, its statements are stored even if it fails |
-/// | `commit` or `rollback` returns the connection to the pool in its transaction | The next call on that connection gets [`Refused`](crate::LockError::Refused) |
+/// | `rollback` returns the connection to the pool in its transaction | The next call on that connection gets [`Refused`](crate::LockError::Refused) |
 /// | `query` returns other values than the statement's | `Refused` |
 /// | `query` leaves out rows | [`RolledBack`](crate::LockError::RolledBack), as if a later holder had written |
-/// | **`commit` returns `Ok` without committing, or hides an error** | **Not detected:** the call returns `Ok` for a lost write |
+/// | **`commit` returns `Ok` without committing, or hides an error** | **The call returns `Ok` for a lost write.** If the transaction stays open, the next call on that connection gets `Refused`. Otherwise this is not detected |
 /// | **`rollback` commits** | **Not detected:** data is stored despite an error |
 /// | **The work can reach the database past the transaction**, as through a pool in the same type | **Not detected:** those statements are neither fenced nor rolled back |
 ///
@@ -85,23 +86,23 @@ use super::uncancellable::Uncancellable;
 ///
 /// <details><summary>SeaORM</summary>
 ///
-/// ```rs
+/// ````rs
 #[doc = include_str!("../../../examples/adapters/sea_orm.rs")]
-/// ```
+/// ````
 ///
 /// </details>
 /// <details><summary>diesel-async</summary>
 ///
-/// ```rs
+/// ````rs
 #[doc = include_str!("../../../examples/adapters/diesel_async.rs")]
-/// ```
+/// ````
 ///
 /// </details>
 /// <details open><summary>tokio-postgres, with deadpool</summary>
 ///
-/// ```rs
+/// ````rs
 #[doc = include_str!("../../../examples/adapters/deadpool_postgres.rs")]
-/// ```
+/// ````
 ///
 /// </details>
 #[doc(alias = "SeaORM", alias = "Diesel", alias = "deadpool", alias = "bb8")]
@@ -114,7 +115,8 @@ pub trait Adapter: Clone + Send + Sync + 'static {
 
     /// Takes a connection from the pool, and begins a transaction on it.
     ///
-    /// It can also set the isolation level, or apply a tenant with `SET LOCAL`.
+    /// It can choose an isolation level, as in `BEGIN ISOLATION LEVEL SERIALIZABLE`. No `rollback` follows an
+    /// error or a panic, so do nothing that can fail once the transaction is open.
     fn begin(&self) -> impl Future<Output = Result<Self::Transaction, Self::Error>> + Send;
 
     /// Runs one statement within `transaction`, and returns the value of each row.
@@ -134,7 +136,8 @@ pub trait Adapter: Clone + Send + Sync + 'static {
 
     /// Commits, and returns the connection to the pool. No `rollback` follows, even after an error.
     ///
-    /// An error need not mean that nothing was committed, because lockwright looks up the outcome.
+    /// After an error or a panic, lockwright looks up the outcome, so neither has to mean that nothing was
+    /// committed.
     fn commit(
         transaction: Self::Transaction,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;

@@ -352,9 +352,11 @@ impl World {
         .await;
     }
 
+    /// Ignores the empty transaction that follows SeaORM's commit, which stays open if its reply is lost.
     pub async fn until_idle(&self) {
+        let is_busy = "state <> 'idle' AND (state = 'active' OR query <> 'COMMIT; BEGIN')";
         until("all transactions to end", async || {
-            self.sessions("state <> 'idle'").await == 0
+            self.sessions(is_busy).await == 0
         })
         .await;
     }

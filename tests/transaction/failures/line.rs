@@ -134,7 +134,7 @@ impl Line {
         if state.freezes_at_request == Some(state.requests) {
             self.freeze();
         }
-        if !request.ends_with(b"COMMIT\0") {
+        if !request.ends_with(b"COMMIT\0") && !request.ends_with(b"COMMIT; BEGIN\0") {
             return None;
         }
         state.outcome_queries = 0;

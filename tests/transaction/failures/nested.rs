@@ -111,6 +111,10 @@ async fn work_can_abandon_one_during_each_request() -> Result<()> {
         });
         let claim = Claim::of(&result.await);
         world.audit(id, claim).await?;
+        // If a nested `begin` is cancelled, sqlx and SeaORM roll back the outer transaction.
+        let has_ended = id == 1 && matches!(ABANDONED, Abandoned::IsRolledBack);
+        assert_eq!(claim == Claim::Unknown, has_ended, "request {id}");
+        assert_eq!(world.has_committed(id).await?, claim == Claim::Committed);
         if has_finished {
             assert!(id > 3, "it was abandoned only {} times", id - 1);
             assert_eq!(claim, Claim::Committed);
