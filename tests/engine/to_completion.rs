@@ -71,6 +71,29 @@ async fn keep_free_retains_no_write() -> Result {
     Ok(())
 }
 
+/// No later reader can share the hold of a write, so each write would add one.
+#[tokio::test(start_paused = true)]
+async fn keep_free_retains_no_read_lock_around_a_write() -> Result {
+    let backend = Backend::memory();
+    let client = Client::connect(backend.url()).keep_free().await?;
+    let (gate, order) = (client.rw_lock("gate").read(), client.lock("order"));
+    let write = async |_| anyhow::Ok(());
+    let holds = async || {
+        // In virtual time, this ends once every other task is idle.
+        sleep(MILLI).await;
+        anyhow::Ok(client.inspect("gate").await?.first().map_or(0, |lock| lock.holders.len()))
+    };
+    for _ in 0..3 {
+        gate.call_to_completion(write).await?;
+        assert_eq!(holds().await?, 0, "after a write under the read lock");
+        gate.call(|_| order.call_to_completion(write)).await?;
+        assert_eq!(holds().await?, 0, "after a nested write");
+        gate.call(write).await?;
+        assert_eq!(holds().await?, 1, "after a read");
+    }
+    Ok(())
+}
+
 /// Runs `work` below writes on "b", "c" and "d". Each level gives up on the next after a second.
 async fn abandoned_at_each_level(
     client: &Client,

@@ -315,12 +315,14 @@ impl LockEntry {
         }
     }
 
-    /// Keeps `keep_alive`, and with it the hold, until the lock is contended or the lease runs low.
+    /// Keeps `keep_alive`, and with it the hold, until that is contended or pinned, or its lease runs low.
+    ///
+    /// No later task can use a pinned hold, so retaining it would add a holder for each of them.
     fn retain(self: &Arc<Self>, ticket: &Arc<Ticket>, keep_alive: impl Send + 'static) {
         let limit = ticket.remaining() * 2 / 3;
         let (entry, ticket) = (self.clone(), ticket.clone());
         self.session().tasks.spawn(async move {
-            let _ = timeout(limit, ticket.contended()).await;
+            let _ = timeout(limit, ticket.unfit_to_retain()).await;
             drop((keep_alive, entry));
         });
     }

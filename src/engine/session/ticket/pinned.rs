@@ -16,7 +16,7 @@ pub struct PinnedTicket(Arc<Ticket>);
 
 impl Ticket {
     pub fn pin(self: Arc<Self>) -> PinnedTicket {
-        self.modify(|state| state.is_pinned = true);
+        self.update(|state, _| state.is_pinned = true);
         PinnedTicket(self)
     }
 }

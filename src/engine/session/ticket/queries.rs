@@ -191,9 +191,10 @@ impl Ticket {
             .await;
     }
 
-    /// Completes when another ticket waits for the lock, or this one has ended.
-    pub async fn contended(&self) {
-        self.wait_for(|state| state.is_contended || state.is_ended()).await;
+    /// Completes when another ticket waits for the lock, or this one is pinned or has ended.
+    pub async fn unfit_to_retain(&self) {
+        self.wait_for(|state| state.is_contended || state.is_pinned || state.is_ended())
+            .await;
     }
 
     /// Completes when the backend has reported a waiter.
