@@ -234,6 +234,8 @@ impl Guard {
     /// # Errors
     ///
     /// * [`LockError::Lost`] if the lock was already lost, or the reply takes longer than `time`.
+    /// * [`LockError::Unavailable`] if another guard shares the hold, and the backend could not be
+    ///   reached to keep a second one.
     /// * [`LockError::Refused`] on ZooKeeper, where no lock outlives its session, and on etcd for
     ///   a shared read lock while a writer is waiting. The lock is released.
     ///
@@ -291,10 +293,10 @@ impl Guard {
     ///
     /// * [`LockError::Refused`] if the guard is not from an [`RwLock`](crate::RwLock), and on etcd
     ///   and ZooKeeper. The guard is unchanged.
-    /// * [`LockError::Lost`] if the write lock was lost, or the backend did not grant the read lock.
-    /// * [`LockError::Unavailable`] if the backend could not be reached.
-    ///
-    /// After either of the last two, the guard is at most a read guard, even if it is still held.
+    /// * [`LockError::Lost`] if the write lock was lost.
+    /// * [`LockError::Unavailable`] if the backend could not be reached, or too few Redlock servers
+    ///   granted the read lock. The guard is a read guard from then on, but other clients may be unable
+    ///   to read until a further call succeeds.
     ///
     /// # Cancel safety
     ///

@@ -91,10 +91,7 @@ impl Worker {
             let mut attempt = self.random_attempt(index);
             if let Some(guard) = attempt.acquire().await {
                 let mut guard = self.critical_section(&attempt, guard).await;
-                // Unless it is refused, a downgrade leaves a reader even if it fails.
-                if attempt.kind == Kind::Write
-                    && !matches!(guard.downgrade().await, Err(LockError::Refused(_)))
-                {
+                if attempt.kind == Kind::Write && downgrade(&mut guard).await {
                     attempt.share.permits = 1;
                     guard = self.continue_section(&attempt, guard).await;
                 }
@@ -257,5 +254,20 @@ impl Worker {
 
     fn checker(&self) -> MutexGuard<'_, Checker> {
         self.checker.lock().unwrap()
+    }
+}
+
+/// Returns whether the guard is a reader afterwards, as it also is if the backend was unavailable.
+async fn downgrade(guard: &mut Guard) -> bool {
+    match guard.downgrade().await {
+        Ok(()) | Err(LockError::Unavailable(_)) => true,
+        Err(LockError::Refused(_)) => false,
+        Err(error) => {
+            assert!(
+                !guard.is_held(),
+                "a downgrade reports {error:?} for a lock that is held"
+            );
+            false
+        }
     }
 }

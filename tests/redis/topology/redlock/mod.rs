@@ -3,6 +3,7 @@
 mod holders;
 mod listing;
 mod revocation;
+mod second_holds;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
