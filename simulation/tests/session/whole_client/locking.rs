@@ -217,7 +217,8 @@ impl Attempt {
     fn may_be_paused(&self) -> bool {
         let caller = &self.caller;
         matches!(caller.world.fault, Some(Fault::Pause(_)))
-            || (caller.in_load_since.is_some() && caller.world.state(caller.client).is_impaired)
+            || (caller.in_load_since.is_some()
+                && caller.world.has_outlasted_cache_lease(caller.client, self.started))
     }
 
     fn check_that_no_outage_was_awaited(&self) {

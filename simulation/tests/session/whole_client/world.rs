@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::observer::{Observer, Property};
 use super::program::{CLIENTS, Fault, KEYS, Mode, Program};
 use super::signal::Signal;
-use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig};
+use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig, cache_timing};
 use crate::locks::{Cache, Cached};
 use crate::node::{CLUSTER, Node, SENTINEL};
 use crate::{SECOND, shards, transport};
@@ -62,12 +62,26 @@ pub struct State {
     /// The client was killed, paused, cut off or closed, so its holds may be left to expire.
     pub is_impaired: bool,
     pub disconnect: Option<Outage>,
+    /// The latest time without a server, whether or not the client has noticed it.
+    pub outage: Option<Outage>,
 }
 
 #[derive(Clone, Copy)]
 pub struct Outage {
     pub start: Instant,
     pub end: Instant,
+}
+
+impl State {
+    /// An outage that overlaps the previous one extends it.
+    fn begin_outage(&mut self, length: Duration) {
+        let now = Instant::now();
+        let previous = self.outage.filter(|previous| previous.end >= now);
+        self.outage = Some(Outage {
+            start: previous.map_or(now, |it| it.start),
+            end: previous.map_or(now, |it| it.end).max(now + length),
+        });
+    }
 }
 
 impl Caches {
@@ -166,6 +180,17 @@ impl World {
         self.clients[client].state.get()
     }
 
+    /// Returns whether an outage may have ended the lease of a cache of `client` since `time`.
+    ///
+    /// That lease is renewed after each third, so at least half of it is left when an outage begins.
+    /// A load continues within another half once the outage has ended.
+    pub fn has_outlasted_cache_lease(&self, client: usize, time: Instant) -> bool {
+        let half = self.cache_lease.unwrap_or(cache_timing::default_lease(self.lease)) / 2;
+        self.state(client).outage.is_some_and(|Outage { start, end }| {
+            end.min(Instant::now()) - start >= half && time <= end + half
+        })
+    }
+
     pub fn drop_caches(&self, client: usize) {
         let Process { table, caches, .. } = &self.clients[client];
         *caches.lock().unwrap() = Caches::new(
@@ -210,7 +235,7 @@ impl World {
     }
 
     pub fn partition(&self, client: usize, length: Duration) {
-        self.impair(client, |_| ());
+        self.impair(client, |state| state.begin_outage(length));
         self.cut_off(client, self.faulty_nodes.clone(), length);
     }
 
@@ -237,7 +262,8 @@ impl World {
     pub fn disconnect(&self, client: usize, length: Duration) {
         let (start, end) = (Instant::now(), Instant::now() + length);
         self.impair(client, |state| {
-            state.disconnect = Some(Outage { start, end })
+            state.disconnect = Some(Outage { start, end });
+            state.begin_outage(length);
         });
         for node in self.faulty_nodes.clone() {
             let connection = node.connection(&self.clients[client].id);
@@ -249,7 +275,7 @@ impl World {
     pub fn fail_over(&self, length: Duration) {
         for node in self.faulty_nodes.clone() {
             for (client, Process { id, .. }) in self.clients.iter().enumerate() {
-                self.impair(client, |_| ());
+                self.impair(client, |state| state.begin_outage(length));
                 node.disconnect(&node.connection(id));
             }
             self.after(length, move || node.fail_over());
