@@ -233,7 +233,7 @@ fn cache_miss() {
         cache.invalidate("a");
         look_up(cache).await;
     });
-    assert!(count <= 33, "{count} allocations");
+    assert!(count <= 34, "{count} allocations");
 }
 
 #[test]

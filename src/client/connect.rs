@@ -154,8 +154,11 @@ impl Connect {
     /// Sets a provider for a rotating password, such as a Vault secret.
     ///
     /// The provider overrides the URL's password. It is called for each new connection and must not
-    /// block. To fetch a password asynchronously, or to replace it on a live connection, use
-    /// [`credentials`](Self::credentials). The memory backend never calls it.
+    /// block. That can happen in a task of the client, without your task-local values. The memory
+    /// backend never calls it.
+    ///
+    /// To fetch a password asynchronously, or to replace it on a live connection, use
+    /// [`credentials`](Self::credentials).
     ///
     /// # Examples
     ///
@@ -179,9 +182,10 @@ impl Connect {
     /// Sets an asynchronous provider of short-lived credentials, such as ElastiCache IAM or
     /// Microsoft Entra tokens. It replaces [`password`](Self::password) and the URL's password.
     ///
-    /// The provider runs on the client's runtime, at most once a second, and is cancelled after 30
-    /// seconds. It is called for each new connection. While it fails or is slow, the previous
-    /// credentials are used until they expire; after that its error counts as an outage.
+    /// The provider runs in a task on the client's runtime, without your task-local values. It is called
+    /// for each new connection, at most once a second, and is cancelled after 30 seconds. While it fails
+    /// or is slow, the previous credentials are used until they expire; after that its error counts as an
+    /// outage.
     ///
     /// On Redis it is also called after half of the [remaining lifetime](Credentials::expires_in),
     /// or every five minutes if that is unknown, and the live connection is authenticated again.
@@ -209,7 +213,7 @@ impl Connect {
         F: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: Display + 'static,
     {
-        let fetch = move || provider().map_err(|error| format!("{error:#}")).boxed();
+        let fetch = move || Box::pin(provider()).map_err(|error| format!("{error:#}")).boxed();
         self.options.password = Some(PasswordSetting::Provider(Arc::new(fetch)));
         self
     }
@@ -220,6 +224,8 @@ impl Connect {
     /// The URL must have a TLS scheme, except on PostgreSQL, where this makes TLS mandatory. The
     /// MySQL backend rejects it, because its driver configures rustls itself. The memory
     /// backend ignores it.
+    ///
+    /// Its verifier and certificate resolver run in tasks of the client, without your task-local values.
     #[cfg(feature = "any-tls")]
     pub fn tls_config(
         mut self,

@@ -70,7 +70,8 @@ impl Guard {
     /// Runs blocking or CPU-bound `work` on tokio's blocking pool, and then releases the lock.
     /// Use this in async code, and [`Lock::blocking_call`] in synchronous code.
     ///
-    /// While `work` runs, the client's leases are renewed even if every worker thread is blocked.
+    /// While `work` runs, the client's leases are renewed even if every worker thread is blocked. On its
+    /// own thread, `work` lacks the caller's task-local values.
     ///
     /// Blocking work cannot be interrupted when the lock is lost, so it should check
     /// [`Held::is_held`] or use the fencing token. It can re-enter the lock through

@@ -6,6 +6,7 @@ use super::guard::Guard;
 use super::held::Held;
 use super::lock::{Lock, MAX_WAIT};
 use super::scoped::Outcome;
+use super::work::ProveFirst;
 use crate::error::{LockError, WithError};
 use crate::protocol::{TicketId, TicketInfo};
 use crate::telemetry::SkipLog;
@@ -88,6 +89,9 @@ impl Lock {
     /// * **"`?` couldn't convert the error"** (E0277) after `unlock`, `run` or `with`: `?` converts
     ///   only once, so add `.map_err(LockError::from)`. After a cache's `get_with`, implement
     ///   `From<LoadError<E>>` for your error type.
+    /// * **"Overflow evaluating the requirement"** (E0275), or **"queries overflow the depth limit"**:
+    ///   about ten functions that lock are nested, or fewer with other async functions between them.
+    ///   Add `#![recursion_limit = "256"]` to the root of the crate that reports it.
     /// * **"Cannot find trait `Future`"** (E0405): the examples use edition 2024. On an earlier one,
     ///   add `use std::future::Future`.
     #[doc(alias = "try_with")]
@@ -222,14 +226,18 @@ impl Guard {
     /// guard.call(|_| render_report()).await
     /// # }
     /// ```
-    pub async fn call<F, Fut, T, E>(self, work: F) -> Result<T, E>
+    pub fn call<F, Fut, T, E>(self, work: F) -> impl Future<Output = Result<T, E>>
     where
         F: FnOnce(Held) -> Fut,
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,
     {
-        let name = self.shared_name();
-        flatten(self.with(work).await, &name)
+        let proof = ProveFirst::<Fut>::default();
+        async move {
+            let _proof = proof;
+            let name = self.shared_name();
+            flatten(self.with(work).await, &name)
+        }
     }
 
     pub(super) fn shared_name(&self) -> std::sync::Arc<str> {

@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use super::guard::Guard;
 use super::held::{FinishOnDrop, Held};
 use super::lock::{Lock, MAX_WAIT};
+use super::work::{ProveFirst, take};
 use crate::engine::{Call, CallKind, CallStack, OwnedTicket, Release, Runner};
 use crate::error::{LockError, Lost, WithError};
 use crate::runtime::with_timers;
@@ -161,9 +162,10 @@ impl Lock {
             let output = pin!(steps.run()).await;
             OwnFrame(pin!(steps.release(output, into_result))).await
         });
+        let proof = ProveFirst::<Fut>::default();
         // The box itself is `Unpin`, which the public futures do not promise.
-        #[expect(clippy::redundant_async_block)]
         async move {
+            let _proof = proof;
             call.await
         }
     }
@@ -214,18 +216,25 @@ impl Guard {
     /// # Errors
     ///
     /// See [`WithError`].
-    pub async fn with<F, Fut>(self, work: F) -> Result<Fut::Output, WithError<Fut::Output>>
+    pub fn with<F, Fut>(
+        self,
+        work: F,
+    ) -> impl Future<Output = Result<Fut::Output, WithError<Fut::Output>>>
     where
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        if let Some(reason) = self.loss_reason() {
-            let output = None;
-            return Err(WithError::Lost { reason, output });
+        let proof = ProveFirst::<Fut>::default();
+        async move {
+            let _proof = proof;
+            if let Some(reason) = self.loss_reason() {
+                let output = None;
+                return Err(WithError::Lost { reason, output });
+            }
+            let mut scope = Scope::new(self, CallStack::current());
+            let run = scope.run(work);
+            run.await
         }
-        let mut scope = Scope::new(self, CallStack::current());
-        let run = scope.run(work);
-        run.await
     }
 }
 
@@ -254,7 +263,7 @@ impl Scope {
         F: FnOnce(Held) -> Fut,
         Fut: Future,
     {
-        let work = self.start_checked(|held| Box::pin(work(held)));
+        let work = self.start_boxed(&mut Some(work));
         async move {
             let output = match work {
                 Some(mut work) => self.guard.until_lost(Some(&self.call), work.as_mut()).await,
@@ -314,13 +323,24 @@ impl Scope {
         boxed: &'a mut Option<Pin<Box<Fut>>>,
         work: &mut Option<impl FnOnce(Held) -> Fut>,
     ) -> Option<Pin<&'a mut Fut>> {
-        let work = work.take()?;
         if const { size_of::<Fut>() > MAX_INLINE_WORK } {
-            Some(boxed.insert(self.start_checked(|held| Box::pin(work(held)))?).as_mut())
+            Some(boxed.insert(self.start_boxed(work)?).as_mut())
         } else {
+            let work = work.take()?;
             self.start_checked(|held| inline.set(Some(work(held))));
             inline.as_pin_mut()
         }
+    }
+
+    /// Takes `work` and starts it in a box, unless the lock is lost.
+    fn start_boxed<Fut>(
+        &self,
+        work: &mut Option<impl FnOnce(Held) -> Fut>,
+    ) -> Option<Pin<Box<Fut>>> {
+        let future = self.start_checked(|held| Box::pin(take(work)(held)));
+        // Work that has not started is also dropped before the release.
+        *work = None;
+        future
     }
 
     fn enter<T>(&self, work: impl FnOnce(Held) -> T) -> T {

@@ -12,6 +12,7 @@ mod fail_fast;
 mod fair_lock;
 mod faults;
 mod handoff;
+mod large_work;
 mod lease;
 mod limits;
 mod mixed_locks;

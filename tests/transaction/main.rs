@@ -19,6 +19,7 @@ mod invalidation;
 mod limits;
 mod line;
 mod lookups;
+mod nested_calls;
 mod nesting;
 mod settings;
 mod shapes;

@@ -26,6 +26,8 @@ use crate::runtime::with_timers;
 /// Await [`Client::close`](crate::Client::close) before exiting, or the next writer may wait as after
 /// a crash.
 ///
+/// The value can be dropped in a task of the cache, without your task-local values.
+///
 /// # Examples
 ///
 /// ```
@@ -64,8 +66,9 @@ impl<T> Cached<T> {
 
     /// Returns the cached value, or acquires the read lock and calls `load`.
     ///
-    /// Concurrent callers share one load, and its error. The load runs in a task of its own, and can
-    /// outlast its callers, so give it a timeout. [`Cache::get_with`](crate::Cache::get_with) has the exact rules.
+    /// Concurrent callers share one load, and its error. The load runs in a task of its own, without the
+    /// caller's task-local values. It can outlast its callers, so give it a timeout.
+    /// [`Cache::get_with`](crate::Cache::get_with) has the exact rules.
     ///
     /// # Errors
     ///
@@ -114,7 +117,10 @@ impl<T> Cached<T> {
         &self,
         load: impl Future<Output = Result<T, E>>,
     ) -> Result<Arc<T>, E> {
-        self.core.get(&self.options, KEY, load).await
+        if let Some(value) = self.core.get_hit(&self.options, KEY) {
+            return Ok(value);
+        }
+        self.core.get_miss(&self.options, KEY, Box::pin(load)).await
     }
 
     /// Waits until the value may have changed since `seen` was loaded.
@@ -198,7 +204,8 @@ impl<T> Cached<T> {
 
     /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
     /// in the background. The old value is served until that succeeds, or until
-    /// [`max_age`](Self::max_age) or a write.
+    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, without the caller's task-local
+    /// values.
     ///
     /// A write waits for a running refresh, and a load of over a minute needs a longer
     /// [`lease`](Self::lease). [`Cache::refresh_after`](crate::Cache::refresh_after) has all the limits.

@@ -5,9 +5,11 @@
 
 use std::convert::Infallible;
 use std::panic;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
 use smallvec::smallvec;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
@@ -20,21 +22,25 @@ use super::miss::{Miss, Next};
 use super::options::Options;
 use crate::engine::CallStack;
 use crate::error::LockError;
+use crate::locks::work::{boxed, take};
 
 impl<T> Core<T> {
-    /// Runs `load` within the caller's future, because it may borrow.
-    pub async fn get<E: From<LockError>>(
+    /// The first half of `get`. A handle joins the two itself, because a future around both would
+    /// copy the load, and count towards the compiler's recursion limit.
+    pub fn get_hit(self: &Arc<Self>, options: &Options, key: &str) -> Option<Arc<T>> {
+        self.sweep_unless_started();
+        Some(self.hit(options, key)?.value)
+    }
+
+    /// The second half of `get`. Runs `load` within the caller's future, because it may borrow.
+    pub fn get_miss<E: From<LockError>>(
         self: &Arc<Self>,
         options: &Options,
         key: &str,
-        load: impl Future<Output = Result<T, E>>,
-    ) -> Result<Arc<T>, E> {
-        self.sweep_unless_started();
-        if let Some(hit) = self.hit(options, key) {
-            return Ok(hit.value);
-        }
+        load: Pin<Box<impl Future<Output = Result<T, E>>>>,
+    ) -> impl Future<Output = Result<Arc<T>, E>> {
         // Boxed to keep the future of a hit small.
-        Box::pin(async {
+        Box::pin(async move {
             // `E` cannot be shared between callers, so after a failed load a follower runs its own.
             let own_error = |_| None::<Infallible>;
             let key = match Miss::new(self, options, key).resolve_alone(own_error).await? {
@@ -46,7 +52,6 @@ impl<T> Core<T> {
             let job = LoadJob::new(self.clone(), options, smallvec![key]);
             job.run(load_one_value(load), |_| None).await?.map(only_value)
         })
-        .await
     }
 
     pub async fn get_with<E, Fut>(
@@ -62,7 +67,8 @@ impl<T> Core<T> {
     {
         if let Some(hit) = self.hit(options, key) {
             if hit.is_due {
-                self.refresh(options, &[key], |_| load().map_ok(one_value));
+                let load = &mut Some(load);
+                self.refresh(options, &[key], |_| load_one_value(start_shared(load)));
             }
             return Ok(hit.value);
         }
@@ -76,7 +82,10 @@ impl<T> Core<T> {
                 Next::Load(key) => key,
             };
             let job = LoadJob::new(self.clone(), options, smallvec![key]);
-            let load = job.start(load).map_ok(one_value);
+            let load = {
+                let load = &mut Some(load);
+                load_one_value(job.start(|| start_shared(load)))
+            };
             self.run_shared(job, load).await.map(only_value)
         })
         .await
@@ -120,6 +129,14 @@ impl<T> Core<T> {
     {
         self.locks.session().tasks.runtime().spawn(run.in_current_span())
     }
+}
+
+/// Starts a load that can move to a task. Its type is erased, so that it does not count towards the
+/// compiler's recursion limit in its caller.
+fn start_shared<Fut: Future + Send + 'static>(
+    load: &mut Option<impl FnOnce() -> Fut>,
+) -> BoxFuture<'static, Fut::Output> {
+    boxed(|| take(load)())
 }
 
 /// Hides the type of `map_ok`, with which rustc cannot prove the caller's future `Send` if `T` has a

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::guard::Guard;
 use super::held::Held;
 use super::lock::Lock;
+use super::work::ProveFirst;
 use crate::engine::Session;
 use crate::error::{LockError, LossReason, quote};
 use crate::owner::Owner;
@@ -133,8 +134,11 @@ impl Lock {
         Fut: Future<Output = Result<T, E>>,
         E: From<LockError>,
     {
-        let lock = self.clone();
+        let (lock, proof) = (self.clone(), ProveFirst::<Fut>::default());
+        // Several futures below would each have room for it.
+        let work = Box::new(work);
         async move {
+            let _proof = proof;
             let slot = Slot::new(&lock, slot)?;
             // A late host need not wait for the work of a later slot.
             if slot.check().await?.is_some() {

@@ -1,0 +1,34 @@
+//! Holding the application's future, which can be large, and can contain further calls.
+//!
+//! Two limits apply to every method that takes one.
+//!
+//! **The stack.** A debug build copies a future to the stack at each move, and a future that wraps
+//! another is at least as large. So work that passes through several layers is [`boxed`] first.
+//! `tests/engine/large_work.rs` checks the sizes that `docs/reentry-rules.md` promises.
+//!
+//! **The compiler's recursion limit.** To prove a future `Send`, rustc descends through every type that
+//! it contains, and our layers would count at each nested call. But rustc checks what an `async` block
+//! captures before what it awaits, and remembers the result. So the outermost block of a method captures
+//! either the work's future or a [`ProveFirst`]. `tests/transaction/nested_calls.rs` pins the depths.
+
+use std::marker::PhantomData;
+use std::pin::Pin;
+
+/// Makes rustc prove the auto traits of `Fut` before it descends into the future that captures this.
+/// A struct would cost one more level.
+pub(super) type ProveFirst<Fut> = PhantomData<Fut>;
+
+/// Boxes the future that `start` returns. Not inlined, so that its copy leaves the stack at once.
+#[inline(never)]
+pub(super) fn boxed<Fut>(start: impl FnOnce() -> Fut) -> Pin<Box<Fut>> {
+    Box::pin(start())
+}
+
+/// Takes the function that starts the work. It can own a large future, as `|_| future` does, so the
+/// layers above it pass on a reference.
+pub(super) fn take<F>(start: &mut Option<F>) -> F {
+    match start.take() {
+        Some(start) => start,
+        None => unreachable!("work starts only once"),
+    }
+}
