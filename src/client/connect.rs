@@ -213,7 +213,7 @@ impl Connect {
         F: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: Display + 'static,
     {
-        let fetch = move || Box::pin(provider()).map_err(|error| format!("{error:#}")).boxed();
+        let fetch = move || provider().map_err(|error| format!("{error:#}")).boxed();
         self.options.password = Some(PasswordSetting::Provider(Arc::new(fetch)));
         self
     }
