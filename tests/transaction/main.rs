@@ -17,6 +17,7 @@ mod large_work;
 mod library;
 mod limits;
 mod lookups;
+mod nested_calls;
 mod nesting;
 mod settings;
 mod shapes;
