@@ -11,7 +11,6 @@
 //! | Waits for the task | Starts the [deferred invalidations](super::invalidate), and releases the lock |
 //! | Waits for the invalidations, and returns | |
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -25,6 +24,7 @@ use super::steps::{Failure, Open, Steps};
 use super::table::Table;
 use crate::engine::{CallKind, CallStack, LockEntry};
 use crate::error::{CommitDoubt, LockError};
+use crate::locks::work::boxed;
 use crate::locks::{Guard, to_completion};
 use crate::protocol::Kind;
 use crate::telemetry;
@@ -130,13 +130,6 @@ async fn commit<D: Driver>(
     };
     let _ = report.send(outcome);
     drop(invalidations);
-}
-
-/// Each future around an unboxed one would copy it to the stack. Not inlined, so that the one copy that
-/// remains is gone before the future is polled.
-#[inline(never)]
-fn boxed<Fut>(start: impl FnOnce() -> Fut) -> Pin<Box<Fut>> {
-    Box::pin(start())
 }
 
 fn write_locks(guard: &Guard) -> Vec<Arc<LockEntry>> {
