@@ -24,6 +24,7 @@ use super::steps::{Failure, Open, Steps};
 use super::table::Table;
 use crate::engine::{CallKind, CallStack, LockEntry};
 use crate::error::{CommitDoubt, LockError};
+use crate::locks::work::boxed;
 use crate::locks::{Guard, to_completion};
 use crate::protocol::Kind;
 use crate::telemetry;
@@ -81,7 +82,9 @@ where
     );
     let prepare = async {
         let mut open = steps.open(&held).await.map_err(Failure::convert::<E>)?;
-        let output = work(&mut open.transaction).await?;
+        // The rules of a transaction apply only to the work, and not to the pool's hooks.
+        let started = call.enter(|| boxed(|| work(&mut open.transaction)));
+        let output = call.stack().scope(started).await?;
         steps.check(&mut open).await.map_err(Failure::convert::<E>)?;
         // If the task has given up, this rolls back, and the task reports that.
         let _ = submit.send(open);
@@ -90,7 +93,7 @@ where
     let prepared = tokio::select! {
         biased;
         () = sleep_until(deadline) => Err(steps.overdue().into()),
-        prepared = Box::pin(call.stack().scope(prepare).instrument(span)) => prepared,
+        prepared = prepare.instrument(span) => prepared,
     };
     drop((call, invalidations));
 
@@ -143,8 +146,8 @@ impl<D: Driver> Report<D> {
 
 impl<D: Driver> Drop for Report<D> {
     fn drop(&mut self) {
-        if let Some(Err(failure)) = &self.outcome {
-            telemetry::commit_unreported(&self.steps.lock, failure);
+        if let Some(Err(failure)) = self.outcome.take() {
+            telemetry::commit_unreported(&self.steps.lock, &failure.describe());
         }
     }
 }
