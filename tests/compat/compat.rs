@@ -11,6 +11,7 @@ extern crate client_support;
 mod common_data;
 #[macro_use]
 mod directions;
+mod fence_table;
 mod shared_servers;
 
 /// Defines a test for each backend, which passes `run` the URL of an empty server, database or path.

@@ -190,6 +190,7 @@ releases! {
         },
     }
 
+    #[cfg(feature = "older-releases")]
     with_0_1_10 = v0_1_10 {
         tests: {
             both_directions!(invalidation on redis, redis_tls, redis_cluster, postgres, mysql, etcd, zookeeper);
@@ -199,5 +200,9 @@ releases! {
                 failovers::upgrade::run(support::failover::Route::Proxy).await
             }
         },
+    }
+
+    with_0_1_11 = v0_1_11 {
+        tests: { both_directions!(transactions on redis, postgres); },
     }
 }

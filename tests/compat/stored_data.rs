@@ -138,12 +138,14 @@ with_job_data!(of_0_1_8, v0_1_8);
 with_job_data!(of_0_1_9, v0_1_9);
 #[cfg(feature = "older-releases")]
 with_job_data!(of_0_1_10, v0_1_10);
+#[cfg(feature = "older-releases")]
+with_job_data!(of_0_1_11, v0_1_11);
 
 /// A receipt outlasts its client by up to a lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_receipt_is_not_a_lock() -> Result<()> {
     let server = Server::start();
-    let old = v0_1_10::Client::connect(server.url()).await?;
+    let old = v0_1_11::Client::connect(server.url()).await?;
     let write = old.lock("stock").call_to_completion(async |held| anyhow::Ok(held.token()));
     let token = write.await?;
     old.close().await;
@@ -155,6 +157,38 @@ async fn released_receipt_is_not_a_lock() -> Result<()> {
     let guard = new.lock("stock").try_lock().await?.context("the lock")?;
     assert!(guard.token() > token, "the token fell");
     Ok(guard.unlock().await?)
+}
+
+/// The table belongs to the application, so it outlasts every client, and even the locks' server.
+#[tokio::test(flavor = "multi_thread")]
+async fn released_fence_table_keeps_its_tokens() -> Result<()> {
+    use crate::fence_table::{NAMES, create_database, rows};
+
+    let (server, pool) = (Server::start(), create_database().await?);
+    let new = Client::connect(server.url()).await?;
+    let stale = new.lock_all(NAMES).await?;
+
+    // In another namespace, the same names are free.
+    let old = v0_1_11::Client::connect(server.url()).namespace("old").await?;
+    let guard = old.lock_all(NAMES).await?;
+    let stored = NAMES.map(|name| (name.to_owned(), guard.token_of(name).expect("a token")));
+    let patient = v0_1_11::sql::FencedPool::new(pool.clone()).time_limit(HOUR);
+    guard.transaction(&patient, async |_| anyhow::Ok(())).await?;
+    old.close().await;
+    assert_eq!(rows(&pool).await?, stored);
+
+    let patient = lockwright::sql::FencedPool::new(pool.clone()).time_limit(HOUR);
+    let rejected = stale.transaction(&patient, async |_| anyhow::Ok(())).await;
+    let error: LockError = rejected.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::RolledBack { .. }), "{error}");
+    assert!(!error.is_retryable(), "{error}");
+    assert_eq!(rows(&pool).await?, stored);
+
+    let guard = new.lock_all(NAMES).await?;
+    let raised = NAMES.map(|name| (name.to_owned(), guard.token_of(name).expect("a token")));
+    guard.transaction(&patient, async |_| anyhow::Ok(())).await?;
+    assert_eq!(rows(&pool).await?, raised);
+    Ok(())
 }
 
 #[cfg(feature = "older-releases")]
