@@ -75,3 +75,11 @@ fn unset_min_cache_window_is_not_written() -> TestResult {
     assert_eq!(serde_json::to_value(config)?.get("min_cache_window"), None);
     Ok(())
 }
+
+#[test]
+fn duration_can_be_an_exact_fraction_of_an_hour() -> TestResult {
+    let config = |lease| json!({ "url": "memory://", "lease": lease });
+    let parse = |lease| serde_json::from_value::<lockwright::Config>(config(lease));
+    assert_eq!(parse("0.001h")?, parse("3600ms")?);
+    Ok(())
+}

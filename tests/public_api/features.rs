@@ -1,9 +1,9 @@
-//! The Cargo features of the released builds, and the versions of `metrics` that they admit.
+//! The Cargo features of the released builds, and the versions of `metrics` and sqlx that they admit.
 
 const MANIFEST: &str = include_str!("../../Cargo.toml");
 
 const RELEASED_FEATURES: &str = "any-tls cli clokwerk driver etcd fred metrics mysql network postgres \
-    prometheus redis tls tls-aws-lc-rs zookeeper";
+    prometheus redis sqlx-postgres-0_8 sqlx-postgres-0_9 tls tls-aws-lc-rs zookeeper";
 
 /// Returns what `feature` enables, as the manifest spells it.
 fn definition(feature: &str) -> Option<&'static str> {
@@ -27,4 +27,15 @@ fn manifest_admits_metrics_0_24_and_0_25() {
     let (_, rest) = MANIFEST.split_once("\nmetrics = { version = \">=0.24, <0.").expect("a range");
     let (first_excluded, _) = rest.split_once('"').expect("the end of the range");
     assert!(first_excluded.parse::<u32>().expect("a minor version") > 25);
+}
+
+/// A pool of another series is another type, which `transaction` would not accept.
+#[test]
+fn sqlx_features_keep_their_series() {
+    for (suffix, series) in [("0_8", "0.8"), ("0_9", "0.9")] {
+        let enabled = definition(&format!("sqlx-postgres-{suffix}")).expect("the feature");
+        assert!(enabled.contains(&format!("\"dep:sqlx_{suffix}\"")));
+        let dependency = format!("\nsqlx_{suffix} = {{ package = \"sqlx\", version = \"{series}");
+        assert!(MANIFEST.contains(&dependency), "{dependency}");
+    }
 }

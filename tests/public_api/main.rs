@@ -17,6 +17,8 @@ mod primitives;
 mod signatures;
 mod spawned;
 mod telemetry;
+#[cfg(any(feature = "sqlx-postgres-0_8", feature = "sqlx-postgres-0_9"))]
+mod transactions;
 mod urls;
 mod value_types;
 

@@ -5,10 +5,10 @@ use support::time::with_timeout_after;
 
 use super::*;
 
-const TELEMETRY: &str = "lockwright::telemetry:";
+pub const TELEMETRY: &str = "lockwright::telemetry:";
 
 /// Waits until this thread has logged a warning that contains all the `parts`.
-async fn warning_with(parts: &[&str]) {
+pub async fn warning_with(parts: &[&str]) {
     let is_expected =
         |line: &String| line.starts_with("WARN") && parts.iter().all(|it| line.contains(it));
     let logged = async {

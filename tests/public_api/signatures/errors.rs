@@ -28,6 +28,8 @@ fn _variants(error: LockError, load_error: LoadError<Bare>) {
     match error {
         LockError::TimedOut { lock, .. } => drop::<String>(lock),
         LockError::Interrupted { lock, reason, .. } => drop::<(String, LossReason)>((lock, reason)),
+        LockError::RolledBack { lock, .. } => drop::<String>(lock),
+        LockError::CommitUnknown { lock, .. } => drop::<String>(lock),
         _ => {}
     }
     // Applications match this enum without a wildcard, so it cannot gain a variant.

@@ -17,6 +17,7 @@ mod calls;
 mod client;
 mod errors;
 mod primitives;
+mod transactions;
 
 use std::error::Error;
 use std::fmt::{self, Debug, Display};
