@@ -20,6 +20,7 @@ mod large_work;
 mod limits;
 mod line;
 mod lookups;
+mod nested_calls;
 mod nesting;
 mod settings;
 mod shapes;
