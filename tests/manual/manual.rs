@@ -28,6 +28,8 @@ mod parcel;
 mod code_blocks;
 mod guides;
 mod links;
+#[cfg(feature = "guides")]
+mod tenants;
 mod traps;
 
 mod architecture;

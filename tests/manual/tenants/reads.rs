@@ -1,0 +1,245 @@
+//! Shows an account, in each way that runs a read: under nested locks, or through a cache.
+
+use std::io::{Cursor, Write};
+use std::time::Duration;
+
+use anyhow::Ok;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use lockwright::{CallPath, LockError, Owner, block_on};
+use sqlx::{PgPool, query_as};
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::service::{BUFFER_BYTES, Request, busy};
+use super::*;
+use crate::parcel::WORK_LIMIT;
+
+ways!(Read -> String {
+    Call: call,
+    TryCall: try_call,
+    With: with,
+    TryWithFor: try_with_for,
+    BlockingCall: blocking_call,
+    GuardCall: guard_call,
+    GuardWith: guard_with,
+    GuardRun: guard_run,
+    GuardWithBlocking: guard_with_blocking,
+    OwnerScope: owner_scope,
+    CallPathScope: call_path_scope,
+    CallPathSyncScope: call_path_sync_scope,
+    KeyedGetWith: keyed_get_with,
+    KeyedGet: keyed_get,
+    KeyedGetManyWith: keyed_get_many_with,
+    Refresh: refresh,
+    TextGetWith: text_get_with,
+    TextGet: text_get,
+    TextGetManyWith: text_get_many_with,
+    SingleGetWith: single_get_with,
+    SingleGet: single_get,
+    LoadWithinCall: load_within_call,
+});
+
+/// Names the tenant that the row belongs to, which need not be the one that has asked.
+async fn select(pool: &PgPool, id: i64) -> Result<String> {
+    let select = query_as("SELECT tenant::int, balance FROM account WHERE id = $1").bind(id);
+    let (tenant, balance): (i32, i64) = select.fetch_one(pool).await?;
+    Ok(format!("tenant {tenant} has {balance}"))
+}
+
+/// A large future.
+async fn render(pool: PgPool, id: i64) -> Result<String> {
+    let mut page = Cursor::new([0; BUFFER_BYTES]);
+    let text = select(&pool, id).await?;
+    page.write_all(text.as_bytes())?;
+    Ok(str::from_utf8(&page.get_ref()[..text.len()])?.to_owned())
+}
+
+fn report_lock(request: &Request) -> Lock {
+    request.app.client.lock(format!("report:{}", TENANT.get()))
+}
+
+// The layers. Each takes the lock that it needs, whether or not its caller has it.
+
+async fn report(request: &Request) -> Result<String> {
+    report_lock(request).call(async |_| statement(request).await).await
+}
+
+async fn statement(request: &Request) -> Result<String> {
+    let exports = request.app.client.semaphore(format!("exports:{}", TENANT.get()), 4);
+    exports.call(async |_| ledger(request).await).await
+}
+
+async fn ledger(request: &Request) -> Result<String> {
+    let books = request.app.client.rw_lock(format!("books:{}", TENANT.get())).read();
+    books.call(async |_| summary(request).await).await
+}
+
+async fn summary(request: &Request) -> Result<String> {
+    account_lock(request).call(async |_| balance(request).await).await
+}
+
+async fn balance(request: &Request) -> Result<String> {
+    account_lock(request)
+        .call(|_| render(request.app.pool.clone(), request.account))
+        .await
+}
+
+fn account_lock(request: &Request) -> Lock {
+    request.app.client.rw_lock(format!("account:{}", request.key())).read()
+}
+
+async fn call(request: Request) -> Result<String> {
+    report_lock(&request).call(async |_| report(&request).await).await
+}
+
+async fn try_call(request: Request) -> Result<String> {
+    report_lock(&request).try_call(|_| report(&request)).await?.ok_or_else(busy)
+}
+
+async fn with(request: Request) -> Result<String> {
+    report_lock(&request)
+        .with(|_| report(&request))
+        .await
+        .map_err(LockError::from)?
+}
+
+async fn try_with_for(request: Request) -> Result<String> {
+    let tried = report_lock(&request).try_with_for(WORK_LIMIT, |_| report(&request)).await;
+    tried.map_err(LockError::from)?.ok_or_else(busy)?
+}
+
+async fn blocking_call(request: Request) -> Result<String> {
+    let (tenant, lock) = (TENANT.get(), report_lock(&request));
+    let work = move |_| Handle::current().block_on(report(&request));
+    spawn_blocking(move || TENANT.sync_scope(tenant, || lock.blocking_call(work))).await?
+}
+
+async fn guard_call(request: Request) -> Result<String> {
+    report_lock(&request).await?.call(|_| report(&request)).await
+}
+
+async fn guard_with(request: Request) -> Result<String> {
+    report_lock(&request)
+        .await?
+        .with(|_| report(&request))
+        .await
+        .map_err(LockError::from)?
+}
+
+/// This work cannot re-enter the guard's lock, so it starts one layer further down.
+async fn guard_run(request: Request) -> Result<String> {
+    report_lock(&request)
+        .await?
+        .run(statement(&request))
+        .await
+        .map_err(LockError::from)?
+}
+
+async fn guard_with_blocking(request: Request) -> Result<String> {
+    let (tenant, guard) = (TENANT.get(), report_lock(&request).await?);
+    let work = move |_| TENANT.sync_scope(tenant, || Handle::current().block_on(report(&request)));
+    guard.with_blocking(work).await.map_err(LockError::from)?
+}
+
+async fn owner_scope(request: Request) -> Result<String> {
+    let work = async {
+        let _guard = report_lock(&request).await?;
+        report(&request).await
+    };
+    Owner::new().scope(work).await
+}
+
+async fn call_path_scope(request: Request) -> Result<String> {
+    let lock = report_lock(&request);
+    lock.call(async |_| {
+        let work = TENANT.scope(TENANT.get(), async move { report(&request).await });
+        tokio::spawn(CallPath::current().scope(work)).await?
+    })
+    .await
+}
+
+async fn call_path_sync_scope(request: Request) -> Result<String> {
+    let lock = report_lock(&request);
+    lock.call(async |_| {
+        let (tenant, path) = (TENANT.get(), CallPath::current());
+        let work = move || block_on(TENANT.scope(tenant, report(&request)));
+        spawn_blocking(move || path.sync_scope(work)).await?
+    })
+    .await
+}
+
+async fn load(request: Request) -> Result<String> {
+    let Request { app, account, .. } = &request;
+    timeout(WORK_LIMIT, app.checkpoints.pass(&request, &app.pool)).await??;
+    render(app.pool.clone(), *account).await
+}
+
+async fn keyed_get_with(request: Request) -> Result<String> {
+    let lookup = get_as_tenant(&request.app.by_key, request.account, || {
+        load(request.clone())
+    });
+    Ok(lookup.await?.to_string())
+}
+
+async fn keyed_get(request: Request) -> Result<String> {
+    Ok(request.app.by_key.get(&request.key(), load(request.clone())).await?.to_string())
+}
+
+async fn keyed_get_many_with(request: Request) -> Result<String> {
+    let (tenant, key) = (TENANT.get(), request.key());
+    let load_all = |_| {
+        let request = request.clone();
+        TENANT.scope(tenant, async move { Ok([(key, load(request).await?)]) })
+    };
+    Ok(request.app.by_key.get_many_with([key], load_all).await?[&key].to_string())
+}
+
+/// Each hit starts a refresh, which outlives its request.
+async fn refresh(request: Request) -> Result<String> {
+    let Request { app, account, .. } = request;
+    let cache = app.by_key.clone().refresh_after(Duration::ZERO);
+    Ok(
+        get_as_tenant(&cache, account, || render(app.pool.clone(), account))
+            .await?
+            .to_string(),
+    )
+}
+
+async fn text_get_with(request: Request) -> Result<String> {
+    let (tenant, key) = (TENANT.get(), request.key().to_string());
+    let load = || TENANT.scope(tenant, load(request.clone()));
+    Ok(request.app.by_text.get_with(&key, load).await?.to_string())
+}
+
+async fn text_get(request: Request) -> Result<String> {
+    let key = request.key().to_string();
+    Ok(request.app.by_text.get(&key, load(request.clone())).await?.to_string())
+}
+
+async fn text_get_many_with(request: Request) -> Result<String> {
+    let (tenant, key) = (TENANT.get(), request.key().to_string());
+    let load_all = |_| {
+        let (request, key) = (request.clone(), key.clone());
+        TENANT.scope(tenant, async move { Ok([(key, load(request).await?)]) })
+    };
+    Ok(request.app.by_text.get_many_with([key.clone()], load_all).await?[&key].to_string())
+}
+
+async fn single_get_with(request: Request) -> Result<String> {
+    let (tenant, single) = (TENANT.get(), &request.app.singles[&request.key().0]);
+    Ok(single
+        .get_with(|| TENANT.scope(tenant, load(request.clone())))
+        .await?
+        .to_string())
+}
+
+async fn single_get(request: Request) -> Result<String> {
+    let single = &request.app.singles[&request.key().0];
+    Ok(single.get(load(request.clone())).await?.to_string())
+}
+
+async fn load_within_call(request: Request) -> Result<String> {
+    report_lock(&request).call(|_| keyed_get_with(request)).await
+}
