@@ -11,7 +11,6 @@
 //! | Waits for the task | Starts the [deferred invalidations](super::invalidate), and releases the lock |
 //! | Waits for the invalidations, and returns | |
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -25,6 +24,7 @@ use super::steps::{Failure, Open, Steps};
 use super::table::Table;
 use crate::engine::{CallKind, CallStack, LockEntry};
 use crate::error::{CommitDoubt, LockError};
+use crate::locks::work::boxed;
 use crate::locks::{Guard, to_completion};
 use crate::protocol::Kind;
 use crate::telemetry;
@@ -82,7 +82,9 @@ where
     );
     let prepare = async {
         let mut open = steps.open(&held).await.map_err(Failure::convert::<E>)?;
-        let output = boxed(|| work(&mut open.transaction)).await?;
+        // The rules of a transaction apply only to the work, and not to the pool's hooks.
+        let started = call.enter(|| boxed(|| work(&mut open.transaction)));
+        let output = call.stack().scope(started).await?;
         steps.check(&mut open).await.map_err(Failure::convert::<E>)?;
         // If the task has given up, this rolls back, and the task reports that.
         let _ = submit.send(open);
@@ -91,7 +93,7 @@ where
     let prepared = tokio::select! {
         biased;
         () = sleep_until(deadline) => Err(steps.overdue().into()),
-        prepared = call.stack().scope(prepare).instrument(span) => prepared,
+        prepared = prepare.instrument(span) => prepared,
     };
     drop((call, invalidations));
 
@@ -128,13 +130,6 @@ async fn commit<D: Driver>(
     };
     let _ = report.send(outcome);
     drop(invalidations);
-}
-
-/// Each future around an unboxed one would copy it to the stack. Not inlined, so that the one copy that
-/// remains is gone before the future is polled.
-#[inline(never)]
-fn boxed<Fut>(start: impl FnOnce() -> Fut) -> Pin<Box<Fut>> {
-    Box::pin(start())
 }
 
 fn write_locks(guard: &Guard) -> Vec<Arc<LockEntry>> {
