@@ -141,6 +141,9 @@ impl Held {
     ///
     /// Returns [`LockError::Refused`] on ZooKeeper, and [`LockError::Lost`] once the work has ended.
     ///
+    /// If the lock cannot be kept afterwards, the enclosing call returns the error of [`Guard::keep_for`].
+    /// That can be [`LockError::Unavailable`] although the work has finished, so do not retry it blindly.
+    ///
     /// # Examples
     ///
     /// ```

@@ -315,7 +315,7 @@ impl LockEntry {
         }
     }
 
-    /// Keeps `keep_alive`, and with it the hold, until that is contended or pinned, or its lease runs low.
+    /// Keeps `keep_alive`, and with it the hold, until the hold is contended or pinned, or its lease runs low.
     ///
     /// No later task can use a pinned hold, so retaining it would add a holder for each of them.
     fn retain(self: &Arc<Self>, ticket: &Arc<Ticket>, keep_alive: impl Send + 'static) {

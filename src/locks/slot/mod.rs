@@ -135,7 +135,7 @@ impl Lock {
         E: From<LockError>,
     {
         let (lock, proof) = (self.clone(), ProveFirst::<Fut>::default());
-        // Several futures below would each have room for it.
+        // Boxed, because each nested future would otherwise store a copy.
         let work = Box::new(work);
         async move {
             let _proof = proof;

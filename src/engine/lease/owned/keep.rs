@@ -167,7 +167,7 @@ impl OwnedTicket {
 /// server that lacks the first can refuse while another is away.
 fn not_granted(name: &str) -> LockError {
     LockError::Unavailable(format!(
-        "lock {} is still held, but too few servers have granted a second hold on it",
+        "too few servers have granted a second hold on lock {}, whose first hold is intact",
         quote(name)
     ))
 }

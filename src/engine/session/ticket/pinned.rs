@@ -1,5 +1,6 @@
 //! The proof that a guard's ticket will not pass to another task.
 
+use std::mem;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -16,7 +17,10 @@ pub struct PinnedTicket(Arc<Ticket>);
 
 impl Ticket {
     pub fn pin(self: Arc<Self>) -> PinnedTicket {
-        self.update(|state, _| state.is_pinned = true);
+        // Each write pins the holds of all its callers, so only the first one wakes their watchers.
+        if !self.modify(|state| mem::replace(&mut state.is_pinned, true)) {
+            self.changed.notify_waiters();
+        }
         PinnedTicket(self)
     }
 }
