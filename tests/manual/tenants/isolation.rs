@@ -12,7 +12,7 @@ use support::failures::{Failure, run_each};
 use support::http::{Response, request};
 use support::logs;
 use support::service::Service;
-use support::time::{eventually, with_timeout};
+use support::time::{eventually, with_timeout, with_timeout_after};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -25,11 +25,14 @@ use super::reads::Read;
 use super::service::{ACCOUNTS, App, CREATE_ROLE, SCHEMA, TENANTS, WithoutTenant};
 use super::writes::Write;
 use super::*;
-use crate::parcel::{LONG_LEASE, SHORT_LEASE};
+use crate::parcel::{LONG_LEASE, SHORT_LEASE, WORK_LIMIT};
 
 /// The tenant whose requests meet a failure, and the one that keeps working meanwhile.
 const STRUCK: i32 = TENANTS[0];
 const BYSTANDER: i32 = TENANTS[1];
+
+/// For a transaction that must not run out of time, however slow the machine is.
+const GENEROUS_LIMIT: Duration = Duration::from_secs(60);
 
 /// The requests that each failure strikes together, one for each account.
 const STRUCK_WAYS: [Way; ACCOUNTS.len()] = [
@@ -42,7 +45,7 @@ const STRUCK_WAYS: [Way; ACCOUNTS.len()] = [
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn each_way_to_run_work_keeps_its_tenant() -> Result<()> {
-    let case = Case::start(&start_postgres().await?, LONG_LEASE).await?;
+    let case = Case::start(&start_postgres().await?, LONG_LEASE, GENEROUS_LIMIT).await?;
     // Each read follows a write, so that it misses its cache, and follows the other tenant on its host.
     let ways = Read::ALL.into_iter().zip(Write::ALL.into_iter().cycle());
     for (read, write) in ways {
@@ -60,7 +63,7 @@ async fn each_way_to_run_work_keeps_its_tenant() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn refresh_keeps_its_tenant() -> Result<()> {
-    let case = Case::start(&start_postgres().await?, LONG_LEASE).await?;
+    let case = Case::start(&start_postgres().await?, LONG_LEASE, GENEROUS_LIMIT).await?;
     let look_up = |tenant| case.call(tenant, ACCOUNTS[0], Way::Read(Read::Refresh));
     for host in [&case.first, &case.second] {
         for tenant in TENANTS {
@@ -89,7 +92,11 @@ fn tenants_stay_apart_through_every_failure() -> Result<()> {
     run_each(&Failure::ALL, async |failure| {
         let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
         let lease = if host_dies { SHORT_LEASE } else { LONG_LEASE };
-        let mut case = Case::start(&postgres, lease).await?;
+        let limit = match failure {
+            Failure::CallerHangsUp => GENEROUS_LIMIT,
+            _ => WORK_LIMIT,
+        };
+        let mut case = Case::start(&postgres, lease, limit).await?;
         // This leaves the bystander's setting on the connections, and its values in the caches.
         case.work_as(BYSTANDER, &case.first).await?;
 
@@ -196,14 +203,20 @@ impl Host {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        with_timeout(&format!("an answer to {call:?}"), answered).await
+        // PostgreSQL frees the fence of a silent host only after 5/4 of the limit.
+        with_timeout_after(
+            &format!("an answer to {call:?}"),
+            WORK_LIMIT * 5 / 4,
+            answered,
+        )
+        .await
     }
 
     async fn pause(&self, call: &Call) -> Result<Paused> {
         let arrived = self.app.checkpoints.pause(call.number);
         let mut caller = tokio::spawn(call.send(self.port));
         tokio::select! {
-            resume = arrived => Ok(Paused { caller, resume: resume? }),
+            resume = with_timeout("the work to pause", arrived) => Ok(Paused { caller, resume: resume? }),
             response = &mut caller => anyhow::bail!("{call:?} has not paused: {}", response??.body),
         }
     }
@@ -219,10 +232,8 @@ impl Paused {
     async fn fail_with(self, failure: Failure) -> Result<()> {
         // On a slow machine, the work may have reached its limit by now.
         let _ = self.resume.send(failure);
-        ensure!(
-            self.caller.await??.status != 200,
-            "failed work has succeeded"
-        );
+        let response = with_timeout_after("the failure", WORK_LIMIT, self.caller).await??;
+        ensure!(response.status != 200, "failed work has succeeded");
         Ok(())
     }
 }
@@ -239,7 +250,7 @@ struct Case {
 }
 
 impl Case {
-    async fn start(postgres: &Arc<Service>, lease: Duration) -> Result<Self> {
+    async fn start(postgres: &Arc<Service>, lease: Duration, limit: Duration) -> Result<Self> {
         let subscriber = logs::subscribe(tracing_subscriber::registry().with(LevelFilter::INFO));
         let mut servers = Servers::start_on(postgres).await?;
         create_tables(&servers.database, &["writing.md"]).await?;
@@ -250,9 +261,10 @@ impl Case {
             client,
             &servers.routed_database_url(),
             WithoutTenant::KeepPrevious,
+            limit,
         )?;
         let client = Client::connect(servers.redis.url()).await?;
-        let second = App::new(client, &servers.database_url, WithoutTenant::Clear)?;
+        let second = App::new(client, &servers.database_url, WithoutTenant::Clear, limit)?;
         Ok(Self {
             servers,
             first: Host::start(first).await?,

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use lockwright::sql::FencedPool;
 use lockwright::{Cache, Cached, Client, LoadError, LockError};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{PgConnection, PgPool, query};
@@ -58,6 +59,7 @@ pub enum WithoutTenant {
 pub struct App {
     pub client: Client,
     pub pool: PgPool,
+    pub fenced: FencedPool<PgPool>,
     pub by_key: KeyedCache<AccountKey, String>,
     pub by_text: Cache<String>,
     pub singles: HashMap<(i32, i64), Cached<String>>,
@@ -77,7 +79,12 @@ pub struct Request {
 }
 
 impl App {
-    pub fn new(client: Client, database_url: &str, hooks: WithoutTenant) -> Result<Self> {
+    pub fn new(
+        client: Client,
+        database_url: &str,
+        hooks: WithoutTenant,
+        time_limit: Duration,
+    ) -> Result<Self> {
         let pool = PgPoolOptions::new()
             .max_connections(4)
             .after_connect(move |connection, _| Box::pin(apply_tenant(connection, hooks)))
@@ -95,6 +102,7 @@ impl App {
             )
         };
         Ok(Self {
+            fenced: FencedPool::new(pool.clone()).time_limit(time_limit),
             pool,
             by_key: cache().keyed(),
             by_text: cache(),

@@ -60,7 +60,7 @@ fn key_lock(request: &Request) -> Lock {
 
 async fn transaction(request: Request) -> Result<()> {
     let key = key_lock(&request);
-    key.transaction(&request.app.pool, async |tx| {
+    key.transaction(&request.app.fenced, async |tx| {
         deposit(&key, tx, &request).await
     })
     .await
@@ -76,7 +76,7 @@ async fn job(request: Request) -> Result<()> {
     query(ADD).bind(request.number).bind(request.account).execute(&app.pool).await?;
     let queue = app.client.fair_lock(format!("jobs:{}", TENANT.get()));
     loop {
-        let turn = queue.lock().await?.transaction(&app.pool, async |tx| {
+        let turn = queue.lock().await?.transaction(&app.fenced, async |tx| {
             let Some((number, account)) = query_as(TAKE_OLDEST).fetch_optional(&mut **tx).await?
             else {
                 return Ok(false);
