@@ -33,9 +33,12 @@ use super::uncancellable::Uncancellable;
 ///
 /// | Call | Runs in |
 /// |---|---|
-/// | `begin` and `query`, for a write | The caller's task, so the pool's hooks see its task-local values. If the caller is dropped, another task finishes `begin` |
+/// | `begin` and `query`, for a write | The caller's task, with its task-local values. If the caller is dropped, another task finishes `begin` |
 /// | `commit` and `rollback` | Another task, without those values |
 /// | `begin`, `query` and `rollback`, to look up the outcome of a failed or slow commit | Another task, without those values |
+///
+/// A pool's hook sees those values only if it runs within `begin`, for each checkout. bb8's `on_acquire` does
+/// not, because bb8 calls it once for each connection, in a task. With such a pool, apply a tenant in the work.
 ///
 /// `begin` must reach the same server in any task. If each tenant has a pool, choose the pool when you
 /// create the wrapper, and not within `begin`.
@@ -75,7 +78,9 @@ use super::uncancellable::Uncancellable;
 /// | Message | Remedy |
 /// |---|---|
 /// | `only traits defined in the current crate can be implemented` | Wrap the pool in a struct of your own |
-/// | A trait of the library is not implemented for `Transaction<Db>` | Pass `&**tx` or `&mut **tx`, which is the adapter's [`Transaction`](Self::Transaction) |
+/// | A trait of the library is not implemented for `Transaction<Db>` | Pass `&**tx` or `&mut **tx`, which is the adapter's [`Transaction`](Self::Transaction). If that wraps the library's type, add one `*` for each wrapper |
+/// | `cannot borrow data in dereference` at `tx.transaction()` of tokio-postgres | Send `SAVEPOINT` instead. Do not implement `DerefMut`, with which the work could commit the outer transaction |
+/// | `type annotations needed` at the closure | Write `async \|tx\| { .. }`, and not `\|tx\| async { .. }` |
 /// | `From<_>` is not implemented for the work's error | It needs both `From<LockError>` and `From` of the adapter's [`Error`](Self::Error) |
 /// | `lifetime may not live long enough` in `begin` | Take a connection that owns its pool, as with bb8's `get_owned` |
 ///
@@ -116,7 +121,8 @@ pub trait Adapter: Clone + Send + Sync + 'static {
     /// Takes a connection from the pool, and begins a transaction on it.
     ///
     /// It can choose an isolation level, as in `BEGIN ISOLATION LEVEL SERIALIZABLE`. No `rollback` follows an
-    /// error or a panic, so do nothing that can fail once the transaction is open.
+    /// error or a panic, so if a further statement fails, roll back before you return its error. Read a
+    /// task-local value with `try_with`, because the lookup of a commit has none.
     fn begin(&self) -> impl Future<Output = Result<Self::Transaction, Self::Error>> + Send;
 
     /// Runs one statement within `transaction`, and returns the value of each row.

@@ -22,7 +22,7 @@ const DEFAULT_TABLE: &str = "lockwright_fence";
 /// This trait is sealed: other crates implement [`Adapter`](super::Adapter) instead.
 #[diagnostic::on_unimplemented(
     message = "`transaction` cannot use `{Self}` as its pool",
-    note = "pass a reference to a `PgPool` of sqlx or to an adapter: `pool` if that is already a reference, or `&*pool` for a wrapper",
+    note = "if that type starts with `&`, the argument has one `&` too many; if it dereferences to a `PgPool` of sqlx or to an adapter, pass `&*pool`",
     note = "for a `PgPool`, enable lockwright's feature `sqlx-postgres-0_8` or `sqlx-postgres-0_9`, to match your sqlx",
     note = "for another library or an older sqlx, wrap its pool in a type that implements `lockwright::sql::Adapter`, whose documentation has examples to copy"
 )]
