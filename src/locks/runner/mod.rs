@@ -50,19 +50,23 @@ use crate::error::LockError;
 /// | The job hangs | It keeps the lock, so no host runs the job. Set `max_hold` to end it |
 /// | The host crashes | Another host runs the job within a lease |
 ///
-/// **A crash or a lost lock can repeat a run, so make the job idempotent.** The warnings go through
-/// `tracing`, at most one in 10 s for each runner.
+/// **A crash or a lost lock can repeat a run, so make the job idempotent.** Failed runs are logged
+/// through `tracing`, at most once in 10 s for each runner.
 ///
 /// # Stopping
 ///
 /// Wait for [`stop`](Self::stop) with a timeout, and then call [`close`](crate::Client::close). The
-/// process needs that timeout, plus twice [`unavailable_after`](crate::Connect::unavailable_after).
+/// process needs that timeout, plus twice [`unavailable_after`](crate::Connect::unavailable_after),
+/// which is 20 s by default.
 ///
 /// | A running job that | Ends |
 /// |---|---|
 /// | Finishes within the timeout | Normally. Its time is recorded, so no host repeats it |
 /// | Takes longer, and makes each write with [`transaction`](Lock::transaction) or [`call_to_completion`](Lock::call_to_completion) | Between two writes, because `close` refuses its next lock. Return that error, and another host continues the job |
 /// | Takes longer, and writes in any other way | At any point, when `close` gives up after `unavailable_after`. Another host repeats it within a lease |
+///
+/// The host that continues a scheduled job runs the latest time, which can be a later one. So do not
+/// store a long job's progress under its time.
 ///
 /// # Examples
 ///
@@ -168,8 +172,8 @@ impl Lock {
     ///
     /// * **Only the latest time is run**, so let each run do all the work that is due. A job that is
     ///   still running at its next time logs a warning, and that time has to wait.
-    /// * **A failed run is retried until the next time.** The pause grows with the run's delay,
-    ///   from a second up to a minute. More hosts do not retry more often. To give up on a run,
+    /// * **A failed run is retried until the next time.** The pause equals the time since the run was
+    ///   due, but is at least a second and at most a minute. More hosts do not retry more often. To give up on a run,
     ///   return `Ok`.
     /// * **A new job waits for its first time.** A host that starts later catches up on the latest
     ///   time, if any time of this schedule has been begun or completed.
@@ -210,9 +214,13 @@ impl Lock {
     /// # }
     /// ```
     #[doc(alias = "interval", alias = "schedule")]
-    pub fn spawn_every<F, Fut, E>(&self, period: Duration, job: F) -> Result<JobRunner, LockError>
+    pub fn spawn_every<F, Fut, E>(
+        &self,
+        period: Duration,
+        mut job: F,
+    ) -> Result<JobRunner, LockError>
     where
-        F: Fn(Held, SystemTime) -> Fut + Send + Sync + 'static,
+        F: FnMut(Held, SystemTime) -> Fut + Send + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<Box<dyn Error + Send + Sync>> + 'static,
     {
@@ -227,11 +235,12 @@ impl Lock {
     /// host, so name the time zone instead of using the local one. If it panics later on, the runner
     /// logs that, and calls it again.
     ///
-    /// If you move a job to other times, it waits for the first of them, like a new job.
+    /// If you move a job to other times, it waits for the first of them, like a new job. But if its latest
+    /// run is also a time of the new schedule, as in a change from daily to hourly, it catches up at once.
     ///
     /// # Errors
     ///
-    /// As for `spawn_every`. It also fails with [`LockError::Refused`] if `next` has no future time,
+    /// As for `spawn_every`. It also fails with [`LockError::Refused`] if `next` has no time at all,
     /// panics, or counts from its argument, as `time + HOUR` does.
     ///
     /// # Examples
@@ -278,10 +287,10 @@ impl Lock {
     /// `next` decides what happens then, and `cron` skips such a time in spring, and the repeated hour in
     /// autumn.
     #[doc(alias = "cron")]
-    pub fn spawn_at<N, F, Fut, E>(&self, next: N, job: F) -> Result<JobRunner, LockError>
+    pub fn spawn_at<N, F, Fut, E>(&self, next: N, mut job: F) -> Result<JobRunner, LockError>
     where
         N: Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
-        F: Fn(Held, SystemTime) -> Fut + Send + Sync + 'static,
+        F: FnMut(Held, SystemTime) -> Fut + Send + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<Box<dyn Error + Send + Sync>> + 'static,
     {
@@ -300,6 +309,10 @@ impl Lock {
     /// This works on any lock. A fair semaphore gives a pool, in which each runner runs one job at a
     /// time, so call this once for each job that a host may run concurrently.
     ///
+    /// **A semaphore is not reentrant**, so the job of a pool must not lock it again. It could wait forever
+    /// for a second permit. Let it claim an item, as with `FOR UPDATE SKIP LOCKED`, and write under a lock on
+    /// that item.
+    ///
     /// # Errors
     ///
     /// Only the call can fail. It sends no request, so it succeeds during an outage.
@@ -309,8 +322,8 @@ impl Lock {
     ///
     /// # Examples
     ///
-    /// With sqlx, use [`transaction`](Lock::transaction) where this has `call_to_completion`. Both
-    /// re-enter the runner's lock.
+    /// With PostgreSQL, use [`transaction`](Lock::transaction) where this has `call_to_completion`, and read the
+    /// oldest job within it, so that the read is fenced too. Both methods re-enter the runner's fair lock.
     ///
     /// ```
     /// use anyhow::Result;
@@ -345,9 +358,9 @@ impl Lock {
     /// # }
     /// ```
     #[doc(alias = "worker", alias = "queue")]
-    pub fn spawn_loop<F, Fut, E>(&self, pause: Duration, job: F) -> Result<JobRunner, LockError>
+    pub fn spawn_loop<F, Fut, E>(&self, pause: Duration, mut job: F) -> Result<JobRunner, LockError>
     where
-        F: Fn(Held) -> Fut + Send + Sync + 'static,
+        F: FnMut(Held) -> Fut + Send + 'static,
         Fut: Future<Output = Result<bool, E>> + Send + 'static,
         E: Into<Box<dyn Error + Send + Sync>> + 'static,
     {

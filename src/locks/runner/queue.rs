@@ -11,7 +11,7 @@ use crate::error::LockError;
 use crate::locks::{Guard, Held, Lock};
 use crate::telemetry::JobLog;
 
-type Job = Box<dyn Fn(Held) -> Run<bool> + Send + Sync>;
+type Job = Box<dyn FnMut(Held) -> Run<bool> + Send>;
 
 pub struct Queue {
     lock: Lock,

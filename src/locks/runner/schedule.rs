@@ -28,6 +28,12 @@ pub fn system_time(time: SlotTime) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_millis(time.0.try_into().ok()?))
 }
 
+/// Returns whether a time that had come is now in the future. A step of up to [`CLOCK_CHECK`] costs no
+/// more than waiting it out.
+pub fn has_stepped_back(seen: SlotTime, now: SlotTime) -> bool {
+    seen.since(now) > CLOCK_CHECK
+}
+
 impl Schedule {
     pub fn new(next: Next) -> Self {
         Self(next)
@@ -107,8 +113,7 @@ impl Schedule {
     pub async fn wait_after(&self, seen: &mut SlotTime, log: &JobLog) {
         loop {
             let now = now();
-            // A shorter step costs no more than waiting it out.
-            if seen.since(now) > CLOCK_CHECK {
+            if has_stepped_back(*seen, now) {
                 *seen = now;
             }
             let pause = match self.after(*seen) {

@@ -10,12 +10,13 @@
 //! the schedule is in use, even if its first run has yet to succeed.
 
 use std::fmt::Display;
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
 use super::failure::Failure;
-use super::schedule::{Schedule, system_time};
+use super::schedule::{Schedule, has_stepped_back, system_time};
 use super::task::{self, Outcome, Plan};
 use super::wall_clock::now;
 use super::{JobRunner, Run};
@@ -28,14 +29,15 @@ use crate::telemetry::JobLog;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
-type Job = Box<dyn Fn(Held, SystemTime) -> Run<()> + Send + Sync>;
+type Job = Box<dyn FnMut(Held, SystemTime) -> Run<()> + Send>;
 
 pub struct Scheduled {
     lock: Lock,
     turns: Lock,
     begun: Fenced,
     schedule: Schedule,
-    job: Job,
+    /// The mutex only makes this type `Sync`.
+    job: Mutex<Job>,
     /// Each time up to this one is `due`, or needs nothing more from this host.
     seen: SlotTime,
     due: Option<Due>,
@@ -63,24 +65,28 @@ impl Scheduled {
             LockError::Refused(format!("invalid schedule for {}: {reason}", quote(&name)))
         };
         let started = now();
-        let Some(first) = schedule.after(started).map_err(|it| invalid(&it))? else {
-            return Err(invalid(&"expected a time in the future"));
+        let next = schedule.after(started).map_err(|it| invalid(&it))?;
+        let latest = schedule.latest(started).map_err(|it| invalid(&it))?;
+        // A schedule whose last time has passed can still have a run to continue.
+        let Some(time) = next.or(latest) else {
+            return Err(invalid(&"expected a time, in the past or in the future"));
         };
-        if !schedule.contains(first).map_err(|it| invalid(&it))? {
+        if !schedule.contains(time).map_err(|it| invalid(&it))? {
             return Err(invalid(
                 &"expected fixed times, but they move with the argument (for a period, use spawn_every)",
             ));
         }
-        let latest = schedule.latest(started).map_err(|it| invalid(&it))?;
 
         let mut turns = lock.companion(companion.clone());
-        turns.options.max_hold = None;
+        // Only the watchdog can end the turn of a job that blocks its thread. The limit leaves time for
+        // the longest pause, and as much again for the requests around the run.
+        turns.options.max_hold = lock.options.max_hold.map(|it| it.saturating_add(2 * MAX_PAUSE));
         let scheduled = Self {
             lock: lock.clone().timeout(Duration::MAX),
             turns,
             begun: Fenced::new(lock.session().clone(), companion),
             schedule,
-            job,
+            job: Mutex::new(job),
             seen: started,
             due: latest.map(|time| Due {
                 time,
@@ -91,9 +97,12 @@ impl Scheduled {
         task::spawn(lock, scheduled)
     }
 
-    /// Replaces the due time if a later one has come.
+    /// Replaces the due time if a later one has come, and forgets it if the clock has stepped back.
     fn advance(&mut self) -> Result<Option<Due>, Failure> {
-        if let Some(time) = self.schedule.latest_between(self.seen, now())? {
+        let now = now();
+        // Recording a time in the future would make every host skip the job until then.
+        self.due.take_if(|due| has_stepped_back(due.time, now));
+        if let Some(time) = self.schedule.latest_between(self.seen, now)? {
             (self.seen, self.due) = (time, Some(Due::new(time)));
         }
         Ok(self.due)
@@ -121,7 +130,9 @@ impl Scheduled {
 
         let guard = self.lock.clone().await?;
         // Queueing again for a later time could last forever on a busy lock.
-        let time = self.advance()?.unwrap_or(due).time;
+        let Some(Due { time, .. }) = self.advance()? else {
+            return Ok(None);
+        };
         if self.slot(time)?.check_as_holder().await?.is_some() {
             return Ok(None);
         }
@@ -172,7 +183,8 @@ impl Plan for Scheduled {
 
     async fn run(&mut self, held: Held, log: &JobLog) -> Result<bool, Failure> {
         let time = self.due.expect("a run has a due time").time;
-        let (job, schedule) = (&self.job, &self.schedule);
+        let (slot, schedule) = (self.slot(time)?, &self.schedule);
+        let job = self.job.get_mut().expect("it is never locked");
         let work = |held| async move {
             let (mut run, mut seen) = (job(held, to_system_time(time)), time);
             tokio::select! {
@@ -182,7 +194,7 @@ impl Plan for Scheduled {
             }
             run.await
         };
-        self.slot(time)?.run(held, work).await?;
+        slot.run(held, work).await?;
         self.due = None;
         log.slot_completed(&time);
         Ok(true)

@@ -14,7 +14,8 @@ use tokio::task::coop::consume_budget;
 use super::JobRunner;
 use super::failure::{Failure, catch_panic};
 use crate::engine::{CallStack, LeaveToExpire, PinnedLocks, Session};
-use crate::error::LockError;
+use crate::error::{LockError, WithError};
+use crate::locks::call::flatten;
 use crate::locks::to_completion::UnfinishedLocks;
 use crate::locks::{Guard, Held, Lock};
 use crate::telemetry::JobLog;
@@ -113,7 +114,15 @@ impl Task {
             running.locks = None;
             result
         };
-        guard.call(job).await
+        let name = guard.shared_name();
+        match guard.with(job).await {
+            // The loss is logged already. The job may have been recorded, or have an error of its own.
+            Err(WithError::Lost {
+                output: Some(result),
+                ..
+            }) => result,
+            result => flatten(result, &name),
+        }
     }
 
     fn report(&self, failure: &Failure) -> Outcome {

@@ -190,3 +190,47 @@ async fn endless_backlog_lets_other_tasks_run() -> Result {
     assert!(client.lock("job").try_lock().await?.is_some());
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn finished_run_keeps_its_result_if_the_lock_was_lost() -> Result {
+    let (client, runs) = (
+        lockwright::Client::connect("memory://").await?,
+        Arc::new(AtomicU32::new(0)),
+    );
+    let (faults, counted) = (client.faults()?, runs.clone());
+    let _runner = client.lock("job").spawn_loop(60 * SECOND, move |_| {
+        let is_first = counted.fetch_add(1, SeqCst) == 0;
+        ready(anyhow::Ok(is_first && faults.lose_lock("job")))
+    })?;
+    sleep(SECOND).await;
+    assert_eq!(runs.load(SeqCst), 2, "it has paused as after a failure");
+    Ok(())
+}
+
+/// The job of a pool writes under a lock of its own, because a semaphore is not reentrant.
+#[tokio::test(start_paused = true)]
+async fn long_job_of_a_pool_ends_between_two_writes() -> Result {
+    let client = lockwright::Client::connect("memory://").await?;
+    let (item, writes) = (client.lock("item"), Arc::new(AtomicU32::new(0)));
+    let counted = writes.clone();
+    let runner = client.semaphore("pool", 1).fair().spawn_loop(SECOND, move |_| {
+        let (item, counted) = (item.clone(), counted.clone());
+        async move {
+            for _ in 0..10 {
+                let counted = counted.clone();
+                let write = async move {
+                    sleep(2 * SECOND).await;
+                    anyhow::Ok(counted.fetch_add(1, SeqCst))
+                };
+                item.call_to_completion(|_| write).await?;
+            }
+            anyhow::Ok(true)
+        }
+    })?;
+    sleep(2 * SECOND).await;
+    assert!(tokio::time::timeout(SECOND, runner.stop()).await.is_err());
+    client.close().await;
+    sleep(60 * SECOND).await;
+    assert_eq!(writes.load(SeqCst), 2);
+    Ok(())
+}

@@ -340,3 +340,43 @@ async fn hosts_with_call_once_share_the_name_during_a_deployment() -> Result {
     assert_eq!(fleet.begun_steps(), Vec::from_iter(10..60));
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_host_continues_the_last_time_of_a_finite_schedule() -> Result {
+    let fleet = Fleet::new().await?;
+    // The backend's data ends with its last client.
+    let (_client, last) = (fleet.client().await?, fleet.time_of(1));
+    let start = async |job: fn(Run) -> _| {
+        let client = fleet.client().await?;
+        let (job, next) = (fleet.observe(&client, job), move |it| {
+            (it < last).then_some(last)
+        });
+        anyhow::Ok(client.lock("job").spawn_at(next, move |_, time| job(time))?)
+    };
+    let old = start(|run| failing_job(run).boxed()).await?;
+    fleet.until(1, 0.5).await;
+    old.stop().await;
+    for seconds in [10.0, 20.0] {
+        let _new = start(|run| short_job(run).boxed()).await?;
+        fleet.until(1, seconds).await;
+    }
+    assert_eq!(
+        (fleet.attempted(), fleet.succeeded()),
+        (vec![1, 1], vec![1])
+    );
+    Ok(())
+}
+
+/// A job that blocks its thread also blocks its runner, which could otherwise keep that lock forever.
+/// Here, a busy lock keeps the runner from continuing instead.
+#[tokio::test(start_paused = true)]
+async fn max_hold_also_limits_the_lock_for_which_the_hosts_queue() -> Result {
+    let fleet = Fleet::new().await?;
+    let client = fleet.client().await?;
+    let _busy = client.lock("job").await?;
+    let _host = fleet.hosts_with(1, |lock| lock.max_hold(SECOND), short_job).await?;
+    fleet.until(1, 1.0).await;
+    assert!(client.lock("job:runner").try_lock().await?.is_none());
+    assert!(client.lock("job:runner").try_lock_for(PERIOD).await?.is_some());
+    Ok(())
+}

@@ -49,7 +49,7 @@ impl Job {
         let (time, sender) = (self.time.clone(), self.sender.clone());
         let next = move |after| {
             let first = *time.get_or_init(|| after + 50 * MILLI);
-            [first, first + 86_400 * SECOND].into_iter().find(|it| *it > after)
+            (first > after).then_some(first)
         };
         let runner = client.lock("job").spawn_at(next, move |held, _| {
             let (succeed, result) = oneshot::channel();
