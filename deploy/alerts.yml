@@ -36,4 +36,4 @@ groups:
         for: 15m
         annotations:
           summary: "{{ $labels.job }} has a job that keeps failing"
-          description: "A runner has been retrying for at least five minutes. The warning `the job has not completed` names the lock and the cause."
+          description: "Runs have failed repeatedly, over at least five minutes. The warning `the job has not completed` names the lock and the cause."

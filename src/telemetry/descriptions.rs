@@ -31,9 +31,6 @@ pub fn describe_metrics() {
         "Locks that a waiter got because the lease of their holder expired"
     );
     describe_counter!("lockwright_jobs_total", "Runs of job runners, by outcome");
-    for outcome in ["succeeded", "failed"] {
-        counter!("lockwright_jobs_total", "outcome" => outcome).increment(0);
-    }
     for reason in [
         LossReason::Expired,
         LossReason::MaxHold,

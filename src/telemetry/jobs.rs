@@ -26,6 +26,11 @@ struct Throttles {
 
 impl JobLog {
     pub fn new(lock: String) -> Self {
+        // An alert on an increase misses the first failure unless the series starts at zero.
+        #[cfg(feature = "metrics")]
+        for outcome in ["succeeded", "failed"] {
+            metrics::counter!("lockwright_jobs_total", "outcome" => outcome).increment(0);
+        }
         let throttles = Mutex::default();
         Self { lock, throttles }
     }

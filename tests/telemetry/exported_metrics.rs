@@ -51,6 +51,8 @@ async fn exported_metrics_match_the_dashboard_and_alerts() -> Result {
     })
     .await;
     server.signal("CONT");
+    // Only a program with a runner exports its counter.
+    let _runner = client.lock("job").spawn_loop(SECOND, |_| async { anyhow::Ok(false) })?;
     let text = exporter.render();
 
     let names = |text: &str| -> BTreeSet<String> {

@@ -122,8 +122,6 @@ async fn job_that_close_ends_is_no_warning() -> Result {
 #[cfg(feature = "prometheus")]
 #[tokio::test(start_paused = true)]
 async fn counter_has_every_success_and_failure_but_no_idle_run() -> Result {
-    use std::sync::Mutex;
-
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&recorder);
     let assert_counts = |succeeded: u32, failed: u32| {
@@ -134,16 +132,17 @@ async fn counter_has_every_success_and_failure_but_no_idle_run() -> Result {
         }
     };
     let client = Client::connect("memory://").await?;
-    assert_counts(0, 0);
-    let results = Mutex::new(vec![
+    assert!(!recorder.handle().render().contains("lockwright_jobs_total"));
+    let mut results = vec![
         Ok(true),
         Err("a blip"),
         Err("a blip"),
         Err("a blip"),
         Ok(true),
-    ]);
-    let job = move |_| ready(results.lock().unwrap().pop().unwrap_or(Ok(false)));
+    ];
+    let job = move |_| ready(results.pop().unwrap_or(Ok(false)));
     let _queue = client.lock("a").spawn_loop(SECOND, job)?;
+    assert_counts(0, 0);
     sleep(10 * SECOND).await;
     assert_counts(2, 3);
 
