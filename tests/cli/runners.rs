@@ -62,8 +62,8 @@ async fn runner_and_run_every_share_their_slots() -> Result {
     Ok(())
 }
 
-/// Starts two hosts whose job has begun before, and so is due at once.
-async fn start_hosts<F>(fixture: &Fixture, name: &str, job: fn() -> F) -> Result
+/// Starts hosts whose job has begun before, and so is due at once.
+async fn start_hosts<F>(fixture: &Fixture, name: &str, count: usize, job: fn() -> F) -> Result
 where
     F: Future<Output = Result> + Send + 'static,
 {
@@ -73,7 +73,7 @@ where
         .fenced(&turns)
         .set(1, &format!("begun {}000", slot_before(1)?))
         .await?;
-    for _ in 0..2 {
+    for _ in 0..count {
         let client = Client::connect(fixture.server.url()).await?;
         let _runner = client.lock(name).spawn_every(PERIOD, move |_, _| job())?;
     }
@@ -86,15 +86,13 @@ where
 #[ignore = "needs Redis"]
 async fn pause_and_long_run_are_not_stuck_but_a_hanging_first_run_is() -> Result {
     let fixture = Fixture::new().await?;
-    // The pause after this run lasts a minute.
-    let fails = || async {
-        sleep(Duration::from_secs(50)).await;
-        anyhow::bail!("a bug")
-    };
-    start_hosts(&fixture, "pausing", fails).await?;
+    // As in a pause, a host has the turn, but not the job's lock. A real pause could end too early.
+    let pausing = Client::connect(fixture.server.url()).await?;
+    let _turn = pausing.lock("pausing:runner").await?;
+    start_hosts(&fixture, "pausing", 1, pending).await?;
     complete(&fixture.client, "long", slot_before(1)?).await?;
-    start_hosts(&fixture, "long", pending).await?;
-    start_hosts(&fixture, "hung", pending).await?;
+    start_hosts(&fixture, "long", 2, pending).await?;
+    start_hosts(&fixture, "hung", 2, pending).await?;
     let client = Client::connect(fixture.server.url()).await?;
     let _own_lock = client.lock("ci:runner").await?;
     spawn(client.fair_lock("ci:runner").lock());

@@ -1,8 +1,9 @@
 //! `spawn_every` and `spawn_loop`. `tests/engine` has the rules of their loop.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::UNIX_EPOCH;
 
 use anyhow::ensure;
@@ -49,6 +50,33 @@ pub async fn schedule_runs_each_time_once_through_a_failure(backend: &Backend) -
     assert_eq!(
         clients[0].fenced("a:slot").get().await?,
         Some(format!("completed {latest}"))
+    );
+    wait_until_no_locks(&clients[0]).await;
+    Ok(())
+}
+
+pub async fn new_host_continues_a_failed_time(backend: &Backend) -> Result {
+    let clients: [Client; 2] = backend.clients().await;
+    let ((sender, mut runs), time) = (unbounded_channel(), Arc::new(OnceLock::new()));
+    for (client, result) in clients.iter().zip([Err("a bug"), Ok(())]) {
+        // The only time follows the first host's start, and precedes the second's.
+        let (time, sender) = (time.clone(), sender.clone());
+        let next =
+            move |after| Some(*time.get_or_init(|| after + 50 * MILLI)).filter(|it| *it > after);
+        let runner = client.lock("a").spawn_at(next, move |_, _| {
+            let _ = sender.send(result);
+            ready(result)
+        })?;
+        with_timeout("a run", async {
+            while runs.recv().await != Some(result) {}
+        })
+        .await;
+        with_timeout("the stop", runner.stop()).await;
+    }
+    let millis = time.get().expect("a time").duration_since(UNIX_EPOCH)?.as_millis();
+    assert_eq!(
+        clients[0].fenced("a:slot").get().await?,
+        Some(format!("completed {millis}"))
     );
     wait_until_no_locks(&clients[0]).await;
     Ok(())

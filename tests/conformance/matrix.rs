@@ -191,6 +191,7 @@ macro_rules! direct_cases {
             ],
             job_runners: [
                 schedule_runs_each_time_once_through_a_failure: FencedValues,
+                new_host_continues_a_failed_time: FencedValues,
                 queue_runs_on_one_host_at_a_time,
             ],
             slots: [

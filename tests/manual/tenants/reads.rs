@@ -1,16 +1,18 @@
 //! Shows an account, in each way that runs a read: under nested locks, or through a cache.
 
 use std::io::{Cursor, Write};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Ok;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lockwright::{CallPath, LockError, Owner, block_on};
+use lockwright::{CallPath, JobRunner, LockError, Owner, block_on};
 use sqlx::{PgPool, query_as};
 use tokio::runtime::Handle;
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use tracing::{Instrument, Span};
 
 use super::service::{BUFFER_BYTES, Request, busy};
 use super::*;
@@ -39,6 +41,9 @@ ways!(Read -> String {
     SingleGetWith: single_get_with,
     SingleGet: single_get,
     LoadWithinCall: load_within_call,
+    SpawnLoop: spawn_loop,
+    SpawnEvery: spawn_every,
+    SpawnAt: spawn_at,
 });
 
 /// Names the tenant that the row belongs to, which need not be the one that has asked.
@@ -242,4 +247,52 @@ async fn single_get(request: Request) -> Result<String> {
 
 async fn load_within_call(request: Request) -> Result<String> {
     report_lock(&request).call(|_| keyed_get_with(request)).await
+}
+
+type Job = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send>;
+
+/// Returns the first report of a runner. Its job carries the tenant and the span into the runner's task.
+async fn first_run(
+    request: Request,
+    start: impl FnOnce(Lock, Job) -> Result<JobRunner, LockError>,
+) -> Result<String> {
+    let (tenant, span, (sender, mut reports)) =
+        (TENANT.get(), Span::current(), unbounded_channel());
+    let lock = request.app.client.lock(format!("digest:{tenant}:{}", request.number));
+    let job = move || {
+        let (request, sender) = (request.clone(), sender.clone());
+        let run = async move { Ok(sender.send(report(&request).await)?) };
+        TENANT.scope(tenant, run).instrument(span.clone()).boxed()
+    };
+    let runner = start(lock, Box::new(job))?;
+    let report = reports.recv().await.expect("the runner has a sender");
+    runner.stop().await;
+    report
+}
+
+const TICK: Duration = Duration::from_millis(50);
+
+async fn spawn_loop(request: Request) -> Result<String> {
+    first_run(request, |lock, job| {
+        lock.spawn_loop(TICK, move |_| job().map(|it| it.map(|()| false)))
+    })
+    .await
+}
+
+async fn spawn_every(request: Request) -> Result<String> {
+    first_run(request, |lock, job| {
+        lock.spawn_every(TICK, move |_, _| job())
+    })
+    .await
+}
+
+async fn spawn_at(request: Request) -> Result<String> {
+    let next_second = |after: std::time::SystemTime| {
+        let seconds = after.duration_since(UNIX_EPOCH).ok()?.as_secs();
+        Some(UNIX_EPOCH + Duration::from_secs(seconds + 1))
+    };
+    first_run(request, |lock, job| {
+        lock.spawn_at(next_second, move |_, _| job())
+    })
+    .await
 }
