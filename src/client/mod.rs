@@ -75,8 +75,8 @@ impl Client {
         }
     }
 
-    /// Returns a builder that connects to `url` when awaited. See [`Connect`] for the URL schemes
-    /// and options.
+    /// Returns a builder that connects to `url`, such as `redis://127.0.0.1`, when awaited. See
+    /// [`Connect`] for the URL schemes and options.
     ///
     /// # Errors
     ///
@@ -188,10 +188,12 @@ impl Client {
     /// [`detach`](crate::Guard::detach), and closes the client and its clones.
     ///
     /// Acquires fail with [`LockError::Closed`] from now on. The running work of
-    /// [`Lock::call_to_completion`] is exempt, and has
-    /// [`unavailable_after`](Connect::unavailable_after) to finish. All other guards are then lost,
-    /// so finish their work first. Their releases can take as long again, but are given up after 5 s
-    /// without a reply. Afterwards, the client has no task or connection left.
+    /// [`Lock::call_to_completion`] and [`Lock::transaction`] is exempt, and has
+    /// [`unavailable_after`](Connect::unavailable_after) to finish, which is 10 s by default. A
+    /// [runner's](crate::JobRunner#stopping) running job has that time too, but can take no further lock.
+    ///
+    /// All other guards are then lost, so finish their work first. Their releases can take as long again,
+    /// but are given up after 5 s without a reply. Afterwards, the client has no task or connection left.
     ///
     /// Without this call, the runtime's shutdown releases what it can. A guard that outlives the
     /// runtime is lost as [`Closed`](crate::LossReason::Closed). Its lock ends when it is dropped,
