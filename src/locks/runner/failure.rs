@@ -3,15 +3,11 @@
 use std::any::Any;
 use std::error::Error;
 use std::fmt;
-use std::iter::successors;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
 
-use crate::error::LockError;
-
-/// Ends a chain of causes that is a cycle.
-const MAX_CAUSES: usize = 32;
+use crate::error::{LockError, with_causes};
 
 #[derive(Debug)]
 pub struct Failure {
@@ -20,17 +16,11 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Joins an error and its causes, except those that it already quotes.
     pub fn of(error: &dyn Error) -> Self {
-        let mut text = error.to_string();
-        for cause in successors(error.source(), |&it| it.source()).take(MAX_CAUSES) {
-            let cause = cause.to_string();
-            if !text.ends_with(&cause) {
-                text = format!("{text}: {cause}");
-            }
+        Self {
+            text: with_causes(error),
+            is_outage: false,
         }
-        let is_outage = false;
-        Self { text, is_outage }
     }
 
     /// `subject` names the code that has panicked.
