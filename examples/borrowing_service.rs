@@ -1,6 +1,7 @@
 //! A service that was written for `SET NX`: it borrows `&self`, and holds a guard from a lock trait
 //! of its own. One middleware keeps that guard alive when a caller hangs up. Its transaction is
-//! written by hand, as in `docs/writing-by-hand.md`, and has a connection of its own.
+//! written by hand, with PostgreSQL's statements from `docs/transaction-reference.md`, and has a
+//! connection of its own. `docs/writing-by-hand.md` explains the middleware.
 //!
 //! It creates the tables `example_booking` and `example_booking_fence`. Start one instance first,
 //! and then any number of others.

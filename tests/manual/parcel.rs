@@ -6,7 +6,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Result;
-use support::database::{connect, create_database, create_tables, until, until_blocked};
+use lockwright::LockError;
+use support::database::{
+    FENCE_BY_HAND, connect, create_database, create_tables, until, until_blocked,
+};
 use support::failures::Failure;
 use support::service::Service;
 use support::time::{eventually, with_timeout};
@@ -43,11 +46,31 @@ pub async fn run_step(id: i64) -> Result<()> {
     Ok(())
 }
 
+pub fn step_runs(id: i64) -> usize {
+    with_step(id, |step| step.runs)
+}
+
+pub fn assert_interrupted(result: Result<()>) -> Result<()> {
+    let error = result.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::Interrupted { .. }), "{error}");
+    Ok(())
+}
+
 /// A write that has updated the parcel, and waits in [`run_step`].
 pub struct Shipping {
     pub caller: JoinHandle<Result<()>>,
     /// Drop this to let the step succeed.
     pub reply: oneshot::Sender<Failure>,
+}
+
+impl Shipping {
+    pub async fn start(id: i64, write: impl Future<Output = Result<()>> + Send + 'static) -> Self {
+        let (reply, next_reply) = oneshot::channel();
+        with_step(id, |step| step.next_reply = Some(next_reply));
+        let caller = tokio::spawn(write);
+        eventually("the write's step", || step_runs(id) == 1).await;
+        Self { caller, reply }
+    }
 }
 
 pub struct Parcel {
@@ -63,7 +86,8 @@ impl Parcel {
 
     pub async fn create_in(url: String) -> Result<Self> {
         let (id, database) = (fastrand::i64(0..i64::MAX), connect(&url).await?);
-        create_tables(&database, &["writing.md", "writing-by-hand.md"]).await?;
+        create_tables(&database, &["writing.md"]).await?;
+        database.batch_execute(FENCE_BY_HAND).await?;
         let tables = format!(
             "CREATE TABLE parcel AS SELECT {id}::bigint AS id, false AS shipped;
             CREATE TABLE shipment AS SELECT 1::bigint AS id, {id}::bigint AS parcel"
@@ -84,11 +108,7 @@ impl Parcel {
         &self,
         write: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Shipping {
-        let (reply, next_reply) = oneshot::channel();
-        with_step(self.id, |step| step.next_reply = Some(next_reply));
-        let caller = tokio::spawn(write);
-        eventually("the write's step", || self.step_runs() == 1).await;
-        Shipping { caller, reply }
+        Shipping::start(self.id, write).await
     }
 
     /// Returns once `write` waits in its `COMMIT` for [`Self::resume_commit`].
@@ -147,7 +167,7 @@ impl Parcel {
     }
 
     pub fn step_runs(&self) -> usize {
-        with_step(self.id, |step| step.runs)
+        step_runs(self.id)
     }
 
     pub async fn is_shipped(&self) -> Result<bool> {

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use support::database::{Servers, create_tables};
+use support::database::{FENCE_BY_HAND, Servers, create_tables};
 use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
-use crate::writing_by_hand::seats;
+use crate::writing_by_hand::postgres::seats;
 
 /// A commit of a booking waits for as long as the test holds advisory lock 1.
 const PAUSE_COMMITS: &str = "
@@ -71,11 +71,8 @@ impl Host {
 impl Deployment {
     pub async fn start() -> Result<Self> {
         let servers = Servers::start().await?;
-        create_tables(
-            &servers.database,
-            &["writing.md", "writing-by-hand.md", "web-services.md"],
-        )
-        .await?;
+        create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
+        servers.database.batch_execute(FENCE_BY_HAND).await?;
         servers.database.batch_execute(PAUSE_COMMITS).await?;
         Ok(Self { servers })
     }

@@ -1,25 +1,11 @@
 //! The code of `docs/writing-by-hand.md`. Its tests are in the modules below.
 
-mod borrowing;
-mod caches;
-mod cancelled_begin;
 mod mysql;
-mod rows;
-mod rules;
-pub mod seats;
-
-use deadpool_postgres::Manager;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use seats::insert_booking;
+pub mod postgres;
 
 use crate::parcel::run_step as order_pickup;
 
 extracted!("docs/writing-by-hand.md", rs_blocks);
-
-fn create_pool(url: &str) -> Result<Pool> {
-    Ok(Pool::builder(Manager::new(url.parse()?, tokio_postgres::NoTls)).build()?)
-}
 
 /// The page's two writes of a parcel.
 #[derive(Clone, Copy)]
@@ -28,47 +14,23 @@ enum Form {
     Job,
 }
 
-/// One process.
-#[derive(Clone)]
-struct Host {
-    client: Client,
-    pool: Pool,
-    shipped: KeyedCache<i64, bool>,
-}
-
-impl Host {
-    fn new(client: Client, database_url: &str) -> Result<Self> {
-        Ok(Self {
-            shipped: client.cache("shipped", 10).keyed(),
-            pool: create_pool(database_url)?,
-            client,
-        })
+/// What "Handlers that borrow" leaves to its reader.
+async fn insert_booking(
+    pool: &Pool,
+    lock_name: &str,
+    token: i64,
+    seat: i64,
+    customer: i64,
+) -> Result<StatusCode> {
+    let mut tx = pool.start_transaction(TxOpts::new()).await?;
+    fence(&mut tx, lock_name, token).await?;
+    let select = "SELECT customer FROM booking WHERE seat = ?";
+    match tx.exec_first::<i64, _, _>(select, (seat,)).await? {
+        Some(booked) if booked == customer => return Ok(StatusCode::OK),
+        Some(_) => return Ok(StatusCode::CONFLICT),
+        None => {}
     }
-
-    async fn connect(locks_url: &str, database_url: &str) -> Result<Self> {
-        Self::new(Client::connect(locks_url).await?, database_url)
-    }
-
-    /// The job's queue has the name of the plain write's lock.
-    fn ship(&self, form: Form, id: i64) -> BoxFuture<'static, Result<()>> {
-        let Self {
-            client,
-            pool,
-            shipped,
-        } = self.clone();
-        match form {
-            Form::Plain => async move { ship(&client, pool, id).await }.boxed(),
-            Form::Job => {
-                let turn = async move |held| run_oldest(pool, shipped, held).await.map(drop);
-                client.fair_lock(format!("parcel:{id}")).call_to_completion(turn).boxed()
-            }
-        }
-    }
-
-    async fn is_shipped(&self, id: i64) -> Result<bool> {
-        let select = "SELECT shipped FROM parcel WHERE id = $1";
-        let load =
-            async { anyhow::Ok(self.pool.get().await?.query_one(select, &[&id]).await?.get(0)) };
-        Ok(*self.shipped.get(&id, load).await?)
-    }
+    tx.exec_drop("INSERT INTO booking VALUES (?, ?)", (seat, customer)).await?;
+    tx.commit().await?;
+    Ok(StatusCode::OK)
 }

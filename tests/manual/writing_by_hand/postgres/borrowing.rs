@@ -205,16 +205,13 @@ async fn lock_timeout_ends_an_abandoned_request() -> Result<()> {
     let other = Client::connect(deployment.redis_url()).await?;
     let _holder = other.lock("seat:7").await?;
     let client = Client::connect(deployment.redis_url()).await?;
-    let seats = Seats {
-        client: client.clone(),
-        pool: create_pool(&deployment.servers.database_url)?,
-    };
+    let pool = create_pool(&deployment.servers.database_url)?;
     let started = Arc::new(Notify::new());
     let report = async |State(started): State<Arc<Notify>>, request: Request, next: Next| {
         started.notify_one();
         next.run(request).await
     };
-    let routes = routes(seats).layer(from_fn_with_state(started.clone(), report));
+    let routes = routes(client.clone(), pool).layer(from_fn_with_state(started.clone(), report));
     let host = serve(routes, client).await?;
     let request = send(host.port, 1).await?;
     with_timeout("the request to start", started.notified()).await;

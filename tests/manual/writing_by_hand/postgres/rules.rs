@@ -1,4 +1,4 @@
-//! The page's write on PostgreSQL, against the faults that its rules are for.
+//! The write on PostgreSQL, against the faults that the page's rules are for.
 
 use lockwright::sql::FencedPool;
 use support::database::{Servers, connect, until, until_blocked};

@@ -1,7 +1,5 @@
 //! The service of "Handlers that borrow", with the parts that the page leaves to its reader.
 
-use std::sync::Arc;
-
 use axum::extract::Path;
 use axum::routing::put;
 
@@ -33,11 +31,12 @@ pub async fn insert_booking(
     Ok(StatusCode::OK)
 }
 
-pub(super) fn routes(seats: Seats) -> Router {
-    let book = async |State(seats): State<Arc<Seats>>, Path((seat, customer)): Path<(i64, i64)>| {
-        seats.book(seat, customer).await.unwrap_or_else(log_failure)
+pub(super) fn routes(client: Client, pool: Pool) -> Router {
+    let handler = async |State((client, pool)): State<(Client, Pool)>,
+                         Path((seat, customer)): Path<(i64, i64)>| {
+        book(&client, &pool, seat, customer).await.unwrap_or_else(log_failure)
     };
-    Router::new().route(ROUTE, put(book)).with_state(Arc::new(seats))
+    Router::new().route(ROUTE, put(handler)).with_state((client, pool))
 }
 
 pub(super) async fn serve(routes: Router, client: Client) -> Result<Host> {
@@ -46,9 +45,5 @@ pub(super) async fn serve(routes: Router, client: Client) -> Result<Host> {
 
 pub async fn start(redis_url: &str, database_url: &str) -> Result<Host> {
     let client = Client::connect(redis_url).await?;
-    let seats = Seats {
-        client: client.clone(),
-        pool: create_pool(database_url)?,
-    };
-    serve(routes(seats), client).await
+    serve(routes(client.clone(), create_pool(database_url)?), client).await
 }
