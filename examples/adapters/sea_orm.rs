@@ -1,18 +1,26 @@
-//! `Lock::transaction` on SeaORM. Copy this file, and replace `account` and `deposit` with your own.
+//! `Lock::transaction` on SeaORM. Copy this file, and replace `account` and what follows with your own.
 //!
-//! lockwright needs no feature for it. The application needs:
+//! lockwright needs no feature for it. The application needs these crates, and this table:
 //!
 //! ```toml
 //! anyhow = "1"
 //! sea-orm = { version = "2", features = ["runtime-tokio", "sqlx-postgres"] }
+//! tokio = { version = "1", features = ["full"] }
+//! ```
+//!
+//! ```sql
+//! CREATE TABLE lockwright_fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL);
 //! ```
 
-use lockwright::Client;
+use std::time::Duration;
+
 use lockwright::sql::Adapter;
+use lockwright::{Client, KeyedCache};
 use sea_orm::{
     ActiveModelTrait, ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr,
     EntityTrait, IntoActiveModel, RuntimeErr, Set, Statement, TransactionTrait, Value,
 };
+use tokio::time::timeout;
 
 #[derive(Clone)]
 pub struct Db(pub DatabaseConnection);
@@ -74,16 +82,51 @@ mod account {
     impl ActiveModelBehavior for ActiveModel {}
 }
 
-/// Returns the new balance. `&**tx` is SeaORM's `&DatabaseTransaction`.
+/// Returns the new balance.
+async fn add(tx: &DatabaseTransaction, id: i64, amount: i64) -> anyhow::Result<i64> {
+    let account = account::Entity::find_by_id(id).one(tx).await?;
+    let account = account.ok_or_else(|| anyhow::anyhow!("there is no account {id}"))?;
+    let balance = account.balance + amount;
+    let mut account = account.into_active_model();
+    account.balance = Set(balance);
+    Ok(account.update(tx).await?.balance)
+}
+
+/// A write without a cache.
 pub async fn deposit(client: &Client, db: &Db, id: i64, amount: i64) -> anyhow::Result<i64> {
-    let write = client.lock(format!("account:{id}")).transaction(db, async |tx| {
-        let account = account::Entity::find_by_id(id).one(&**tx).await?;
-        let account = account.ok_or_else(|| anyhow::anyhow!("there is no account {id}"))?;
-        let balance = account.balance + amount;
-        let mut account = account.into_active_model();
-        account.balance = Set(balance);
-        account.update(&**tx).await?;
-        Ok(balance)
-    });
-    write.await
+    let lock = client.lock(format!("account:{id}"));
+    lock.transaction(db, async |tx| add(tx, id, amount).await).await
+}
+
+/// The same with a cache, through which every writer of a balance must then go.
+#[derive(Clone)]
+pub struct Accounts {
+    balances: KeyedCache<i64, Option<i64>>,
+    db: Db,
+}
+
+impl Accounts {
+    /// Call this once in each process, with `Client::connect(url).await?`, and clone the result.
+    pub fn new(client: &Client, db: Db) -> Self {
+        let age = Duration::from_secs(300); // in case a write is missed
+        let balances = client.cache("balance", 10_000).max_age(age).max_idle(age).keyed();
+        Self { balances, db }
+    }
+
+    /// Queries the database only on a miss.
+    pub async fn balance(&self, id: i64) -> anyhow::Result<Option<i64>> {
+        let db = self.db.clone();
+        let load = async move || {
+            let find = account::Entity::find_by_id(id).one(&db.0);
+            let account = timeout(Duration::from_secs(10), find).await??;
+            anyhow::Ok(account.map(|account| account.balance))
+        };
+        Ok(*self.balances.get_with(&id, load).await?)
+    }
+
+    /// Invalidates the balance in every process. `Ok` means that the write has committed.
+    pub async fn deposit(&self, id: i64, amount: i64) -> anyhow::Result<i64> {
+        let key = self.balances.write(&id);
+        key.transaction(&self.db, async |tx| add(tx, id, amount).await).await
+    }
 }

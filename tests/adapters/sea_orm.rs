@@ -7,6 +7,7 @@ mod example;
 #[path = "../transaction/failures/mod.rs"]
 mod failures;
 mod pooler;
+mod sea_orm_advice;
 
 use failures::{fixture, line};
 
@@ -49,7 +50,7 @@ mod library {
         db.0.close().await.unwrap();
     }
 
-    async fn query_on(on: &impl ConnectionTrait, text: &str, values: &[i64]) -> Result<i64> {
+    pub async fn query_on(on: &impl ConnectionTrait, text: &str, values: &[i64]) -> Result<i64> {
         let values = Vec::from_iter(values.iter().copied().map(Value::from));
         let statement = Statement::from_sql_and_values(DbBackend::Postgres, text, values);
         let rows = on.query_all_raw(statement).await?;
@@ -98,4 +99,23 @@ async fn nested_transaction_that_outlives_the_work_loses_no_write() -> anyhow::R
         anyhow::Ok(sea_orm::TransactionTrait::begin(&**tx).await?)
     });
     world.expect(fixture::Claim::Committed, &write.await.map(drop)).await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn cached_deposit_reaches_another_host() -> anyhow::Result<()> {
+    let world = fixture::World::new().await?;
+    let [writer, reader] =
+        [&world.a, &world.b].map(|host| example::Accounts::new(&host.client, host.pool.clone()));
+    assert_eq!(reader.balance(1).await?, Some(0));
+    // The cache misses a change that bypasses it, which shows that it has served a hit.
+    world.sql("UPDATE account SET balance = 1 WHERE id = 1").await?;
+    assert_eq!(reader.balance(1).await?, Some(0));
+
+    let deposit = tokio::spawn(async move { writer.deposit(1, 5).await });
+    assert_eq!(deposit.await??, 6);
+    assert_eq!(reader.balance(1).await?, Some(6));
+    assert!(reader.deposit(99, 5).await.is_err());
+    assert_eq!(reader.balance(99).await?, None);
+    Ok(())
 }
