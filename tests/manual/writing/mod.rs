@@ -1,6 +1,7 @@
 //! The code of `docs/writing.md`. Its tests are in the modules below.
 
 mod forms;
+mod reference;
 mod rows;
 
 use futures_util::FutureExt;
