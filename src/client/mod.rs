@@ -244,7 +244,11 @@ impl Client {
     /// After cancellation or [`LockError::Unavailable`], the lock is either still detached or
     /// released. Calling this again tells which.
     pub async fn resume(&self, handle: &Detached) -> Result<Guard, LockError> {
-        handle.resume(&self.table).await
+        let guard = handle.resume(&self.table).await?;
+        if let Some(ticket) = handle.fair_ticket() {
+            self.election(guard.name()).continue_term(ticket, &guard).await?;
+        }
+        Ok(guard)
     }
 
     /// Lists the holders and waiters of the locks that match `pattern`, sorted by name.

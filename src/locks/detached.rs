@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
-use super::election::Election;
 use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
 use super::validate;
@@ -142,12 +141,15 @@ impl Detached {
         let resume = engine::resume(Acquire::new(&lock.options), &names, self.token);
         let Complete { parts, token } = with_timers(pin!(resume)).await?;
         lock.ensure_admitted()?;
-        let guard = Guard::new(parts.into(), entries, token);
-        if let (Kind::Fair, [name]) = (self.kind, &*names) {
-            let election = Election::new(name.entry.clone());
-            election.continue_term(&name.ticket, &guard).await?;
+        Ok(Guard::new(parts.into(), entries, token))
+    }
+
+    /// Returns the kept ticket, if this is a fair lock on one name, as a leader's is.
+    pub(crate) fn fair_ticket(&self) -> Option<&str> {
+        match (self.kind, &*self.holds) {
+            (Kind::Fair, [hold]) => Some(&hold.ticket),
+            _ => None,
         }
-        Ok(guard)
     }
 }
 

@@ -138,7 +138,7 @@ impl Election {
     }
 
     /// Announces a resumed guard, if the lock that was detached as `kept_ticket` was the leader's.
-    pub(super) async fn continue_term(
+    pub(crate) async fn continue_term(
         &self,
         kept_ticket: &str,
         guard: &Guard,

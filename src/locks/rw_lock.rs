@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::cache::Cached;
 use super::lock::Lock;
 use crate::engine::LockEntry;
 use crate::protocol::Kind;
@@ -35,7 +34,7 @@ use crate::protocol::Kind;
 /// ```
 #[derive(Clone)]
 pub struct RwLock {
-    entry: Arc<LockEntry>,
+    pub(crate) entry: Arc<LockEntry>,
 }
 
 impl RwLock {
@@ -53,11 +52,6 @@ impl RwLock {
     #[doc(alias = "try_write")]
     pub fn write(&self) -> Lock {
         Lock::new(Kind::Write, [self.entry.clone()])
-    }
-
-    /// Returns an in-memory value that is invalidated whenever a client requests the write lock.
-    pub fn cached<T>(&self) -> Cached<T> {
-        Cached::new(self.entry.clone())
     }
 }
 

@@ -12,7 +12,7 @@ use super::error::LoadError;
 use super::options::Options;
 use crate::engine::{CallStack, LockEntry};
 use crate::error::LockError;
-use crate::locks::lock::Lock;
+use crate::locks::{Lock, RwLock};
 use crate::protocol::Kind;
 use crate::protocol::timing::RECHECK_INTERVAL;
 use crate::runtime::with_timers;
@@ -56,8 +56,15 @@ pub struct Cached<T> {
 /// The key of the only value.
 const KEY: &str = "";
 
+impl RwLock {
+    /// Returns an in-memory value that is invalidated whenever a client requests the write lock.
+    pub fn cached<T>(&self) -> Cached<T> {
+        Cached::new(self.entry.clone())
+    }
+}
+
 impl<T> Cached<T> {
-    pub(crate) fn new(entry: Arc<LockEntry>) -> Self {
+    fn new(entry: Arc<LockEntry>) -> Self {
         Self {
             core: Core::new(Locks::Single(entry), Arc::default(), 1, None),
             options: Options::default(),
