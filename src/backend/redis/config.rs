@@ -154,6 +154,16 @@ impl ServerConfig {
         })
     }
 
+    pub fn for_exit(&self, exit: Exit) -> Self {
+        Self {
+            exit: Some(exit),
+            // A server that is down must not delay the exit.
+            fails_if_refused: true,
+            close_signal: CloseSignal::default(),
+            ..self.clone()
+        }
+    }
+
     fn sentinel(
         url: &mut Url,
         options: &BackendOptions,

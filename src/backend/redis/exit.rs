@@ -7,8 +7,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::config::ServerConfig;
-use crate::protocol::CloseSignal;
 use crate::url::Address;
 
 /// What the client knew about its servers.
@@ -16,16 +14,4 @@ use crate::url::Address;
 pub struct Exit {
     /// On a cluster, the primary of each slot range, keyed by the range's last slot.
     pub slots: Arc<BTreeMap<u16, Address>>,
-}
-
-impl Exit {
-    pub fn configure(self, config: &ServerConfig) -> ServerConfig {
-        ServerConfig {
-            exit: Some(self),
-            // A server that is down must not delay the exit.
-            fails_if_refused: true,
-            close_signal: CloseSignal::default(),
-            ..config.clone()
-        }
-    }
 }

@@ -219,6 +219,25 @@ impl RedisBackend {
         self.batcher.flush().await?;
         inspect::inspect(&self.router, &self.keys, selection).await
     }
+
+    /// Enables polling if the server shards `PUBLISH`. `name` must be unused.
+    async fn detect_polling(&self, name: &str) -> Result<()> {
+        if self.polling.is_decided() {
+            return Ok(());
+        }
+        let (key, channel) = ([self.keys.lock(name)], self.keys.channel(name));
+        let call = ScriptCall::new(&scripts::PROBE, &key, &[&channel]);
+        let reply = self.router.eval_boxed(&call).await?;
+        self.polling.decide(reply.concat() == "sharded");
+        if self.polling.is_enabled() {
+            tracing::info!(
+                target: "lockwright::backend::redis::ping",
+                "the server shards PUBLISH, so waiters poll"
+            );
+            self.router.preload(&scripts::POLLING_LOCK).await;
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -264,7 +283,7 @@ impl Backend for RedisBackend {
         let name = router::reachable_name(&self.router, |name| self.keys.lock(name), client_id);
         let request = Request::for_ticket(&name, &format!("{client_id}:0"));
         let revoke = self.call(Operation::Revoke, &request);
-        let detect = polling::detect(&self.router, &self.keys, &name, &self.polling);
+        let detect = self.detect_polling(&name);
         let (revoked, detected) = tokio::join!(biased; revoke, detect);
         revoked.and(detected)
     }

@@ -3,15 +3,12 @@
 //! The lock script then hands locks off without a message, and waiters repeat their requests to
 //! find out. The stored format is the same in both modes.
 //!
-//! The URL option `polling` chooses the mode. Without it, the first ping [detects](detect) it.
+//! The URL option `polling` chooses the mode. Without it, the first ping detects it.
 
 use std::sync::{Arc, OnceLock};
 
-use super::keys::Keys;
-use super::router::Router;
-use super::scripts::{self, Script, ScriptCall};
+use super::scripts::{self, Script};
 use crate::error::ConnectError;
-use crate::protocol::Result;
 use crate::url::{Topology, Url};
 
 /// Whether a client polls. It is decided once, by the URL or while connecting.
@@ -34,11 +31,11 @@ impl Polling {
         Ok(polling)
     }
 
-    fn decide(&self, is_enabled: bool) {
+    pub fn decide(&self, is_enabled: bool) {
         let _ = self.decision.set(is_enabled);
     }
 
-    fn is_decided(&self) -> bool {
+    pub fn is_decided(&self) -> bool {
         self.decision.get().is_some()
     }
 
@@ -58,22 +55,4 @@ impl Polling {
             script
         }
     }
-}
-
-/// Enables polling if the server shards `PUBLISH`. `name` must be unused.
-pub async fn detect(router: &Router, keys: &Keys, name: &str, polling: &Polling) -> Result<()> {
-    if polling.is_decided() {
-        return Ok(());
-    }
-    let (key, channel) = ([keys.lock(name)], keys.channel(name));
-    let reply = router.eval_boxed(&ScriptCall::new(&scripts::PROBE, &key, &[&channel])).await?;
-    polling.decide(reply.concat() == "sharded");
-    if polling.is_enabled() {
-        tracing::info!(
-            target: "lockwright::backend::redis::ping",
-            "the server shards PUBLISH, so waiters poll"
-        );
-        router.preload(&scripts::POLLING_LOCK).await;
-    }
-    Ok(())
 }

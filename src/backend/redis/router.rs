@@ -39,7 +39,7 @@ impl Router {
     pub fn exit_config(&self, config: &ServerConfig) -> ServerConfig {
         match self {
             Self::Single(connection) => {
-                let mut config = Exit::default().configure(config);
+                let mut config = config.for_exit(Exit::default());
                 if let Some(primary) = connection.connected_address() {
                     (config.address, config.discovery) = (primary, Discovery::Direct);
                 }
@@ -47,7 +47,7 @@ impl Router {
             }
             Self::Cluster(cluster) => {
                 let slots = Arc::new(cluster.slot_ranges());
-                Exit { slots }.configure(config)
+                config.for_exit(Exit { slots })
             }
         }
     }
