@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::cluster::contended::{ContendedLocks, Delivery};
 use super::connection::ConnectionEvent;
+use super::contended::{ContendedLocks, Delivery};
 use super::driver::Message;
 use super::keys::Keys;
 use super::token_scale::TokenScale;

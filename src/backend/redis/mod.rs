@@ -4,17 +4,19 @@
 //! on the waiting client's channel. Commands and messages share one RESP3 connection per server.
 //! A command is sent when its future is first polled, and is never resent: the engine retries.
 //!
-//! Start with [`RedisBackend`]. A request passes through `batch`, `router`, `connection` and `driver`,
-//! and a message returns through `inbox`.
+//! Start with [`RedisBackend`]. A request passes through `batch`, `router`, `connection`, `raw` and
+//! `driver`, and a message returns through `inbox`.
 //!
 //! | Modules | Job |
 //! |---|---|
 //! | `batch` | Combines concurrent lock requests into one script call |
 //! | `router` | Chooses the server for a key |
 //! | `connection` | Validates a server, checks its health, and reconnects |
+//! | `raw` | One socket's timeouts and replication waits |
 //! | `driver` | Adapts the `redis` or `fred` crate |
 //! | `inbox` | Turns messages into protocol events |
 //! | `cluster` | The slot map, and subscriptions to shard channels |
+//! | `contended` | Moves the messages of contended locks to those channels |
 //! | `sentinel` | Finds the primary |
 //! | `polling` | The mode for servers that shard pub/sub |
 //! | `receipts` | Whether the ACL admits receipts, and their removal |
@@ -32,6 +34,7 @@ mod capabilities;
 pub mod cluster;
 pub mod config;
 pub mod connection;
+mod contended;
 mod diagnose;
 mod driver;
 pub mod error;
@@ -42,6 +45,7 @@ pub mod keys;
 mod lineage;
 mod lock_script;
 mod polling;
+mod raw;
 mod receipts;
 pub mod router;
 pub mod scripts;
@@ -62,9 +66,9 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use self::batch::{Batcher, Executor, LockCommand, OperationNames};
 use self::capabilities::{Deployment, Setup, Wakeups};
-use self::cluster::contended::Subscriber;
 use self::config::{Discovery, ServerConfig};
 use self::connection::Listener;
+use self::contended::Subscriber;
 use self::inbox::Inbox;
 use self::keys::Keys;
 use self::polling::Polling;

@@ -3,12 +3,9 @@
 //! A redirect or a timeout triggers a refresh of the slot map, and is returned as a transient error,
 //! so that the engine retries. Only [`Route::FollowFirstKey`] and [`Cluster::read`] follow `ASK`.
 //!
-//! [`contended`] keeps the messages of contended locks within their shard, with the subscriptions of
-//! [`sharded`]. [`state`] asks a node whether the cluster is down.
+//! [`sharded`] has the subscriptions that keep the messages of contended locks within their shard.
 
-pub mod contended;
 pub mod sharded;
-pub mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

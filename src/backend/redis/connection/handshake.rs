@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 
-use super::raw::RawConnection;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::Subscription;
 use crate::backend::redis::error::{UNSUPPORTED_VERSION, is_closed_connection};
 use crate::backend::redis::lineage::{INFO_REPLICATION, Replication};
+use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::scripts::{self, Script};
 use crate::protocol::{BackendError, Cause, Result};
 use crate::runtime::{join_all, try_join_all};

@@ -7,13 +7,11 @@
 //! | [`supervisor`], [`health`] | Connect, check the server's health, and reconnect |
 //! | [`handshake`] | Checks that a server can store locks, and has the scripts |
 //! | [`reauthenticate`] | Replaces the credentials before they expire |
-//! | [`raw`] | One socket's timeouts and replication waits |
-//! | [`endpoint`] | The resolved address of one socket |
+//! | [`cluster_state`] | Asks a node whether the cluster is down |
 
-pub mod endpoint;
+mod cluster_state;
 mod handshake;
 mod health;
-pub mod raw;
 mod reauthenticate;
 mod supervisor;
 
@@ -30,11 +28,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use self::handshake::Loading;
-use self::raw::RawConnection;
 use self::supervisor::Supervisor;
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Message;
 use super::lineage::Lineage;
+use super::raw::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
 use crate::protocol::{

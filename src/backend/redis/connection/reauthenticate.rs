@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::raw::RawConnection;
 use crate::backend::credentials::{Credentials, PasswordSource};
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::error::error_code;
+use crate::backend::redis::raw::RawConnection;
 use crate::protocol::{BackendError, Result};
 use crate::telemetry;
 

@@ -14,17 +14,17 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::cluster_state;
 use super::handshake::{self, Loading};
 use super::health::{Health, HealthCheck};
-use super::raw::RawConnection;
 use super::reauthenticate::keep_authenticated;
 use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
-use crate::backend::redis::cluster;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
 use crate::backend::redis::error::{CLUSTER_DOWN, SLOT_NOT_SERVED};
 use crate::backend::redis::lineage::{Lineage, Replication};
+use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
@@ -185,7 +185,7 @@ impl Supervisor {
         };
         let mut backoff = config.policy.backoff();
         loop {
-            match raw.while_responsive(pin!(cluster::state::is_down(raw, key))).await {
+            match raw.while_responsive(pin!(cluster_state::is_down(raw, key))).await {
                 Some(Ok(true)) => {}
                 Some(Err(error @ BackendError::Transient(_))) => return Err(error),
                 // If the server refuses the question, the next request has to find out.

@@ -29,12 +29,12 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{AbortHandle, unconstrained};
 use tokio::time::timeout;
 
+use super::endpoint::{Endpoint, TcpEndpoint};
 use super::pubsub::{Message, subscribe_command};
 use super::relay::Relay;
 use crate::backend::credentials::Credentials;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
-use crate::backend::redis::connection::endpoint::{Endpoint, TcpEndpoint};
 use crate::protocol::Strings;
 use crate::runtime::{self, Stall};
 

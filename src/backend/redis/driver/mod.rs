@@ -17,6 +17,7 @@
 #[cfg_attr(feature = "redis", allow(dead_code))]
 mod fred;
 
+pub mod endpoint;
 mod pubsub;
 #[cfg(feature = "redis")]
 mod redis;

@@ -16,12 +16,12 @@ use tokio::sync::mpsc;
 use tokio::task::unconstrained;
 use tokio::time::timeout;
 
+use super::endpoint::{Endpoint, TcpEndpoint};
 use super::pubsub::{Message, subscribe_command};
 use crate::backend::credentials::Credentials;
 use crate::backend::net::connect_unix;
 use crate::backend::redis::config::CONNECT_TIMEOUT;
 use crate::backend::redis::config::ServerConfig;
-use crate::backend::redis::connection::endpoint::{Endpoint, TcpEndpoint};
 use crate::protocol::Strings;
 use crate::runtime;
 

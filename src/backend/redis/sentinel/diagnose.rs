@@ -5,8 +5,8 @@
 use super::reader::ViewReader;
 use super::{FAILOVER_CHANNELS, add_context, within};
 use crate::backend::redis::config::{Discovery, ServerConfig};
-use crate::backend::redis::connection::raw::RawConnection;
 use crate::backend::redis::driver::CONNECT_TIMEOUT;
+use crate::backend::redis::raw::RawConnection;
 use crate::protocol::Check;
 use crate::runtime::join_all;
 

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::reports::View;
 use super::{POLL_INTERVAL, within};
-use crate::backend::redis::connection::raw::RawConnection;
 use crate::backend::redis::driver::CONNECT_TIMEOUT;
+use crate::backend::redis::raw::RawConnection;
 use crate::protocol::{BackendError, Cause, Result};
 use crate::url::{Address, HostPort};
 

@@ -3,7 +3,7 @@
 //! The documented ACL does not allow `CLUSTER INFO`, and fred closes its connection at any
 //! `CLUSTERDOWN` reply. A script that declares no key still runs, and can catch the refusal.
 
-use crate::backend::redis::connection::raw::RawConnection;
+use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::scripts;
 use crate::protocol::Result;
 

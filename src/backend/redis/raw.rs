@@ -11,15 +11,13 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::endpoint::Endpoint;
+use super::config::{CONNECT_TIMEOUT, ServerConfig};
+use super::driver::endpoint::Endpoint;
+use super::driver::{Driver, Subscription};
+use super::error::{CLUSTER_DOWN, UNSUPPORTED_VERSION, classify, explain_refused_wait};
+use super::scripts;
 use crate::backend::credentials::TrailingWhitespace;
 use crate::backend::credentials::{Credentials, PasswordSource};
-use crate::backend::redis::config::{CONNECT_TIMEOUT, ServerConfig};
-use crate::backend::redis::driver::{Driver, Subscription};
-use crate::backend::redis::error::{
-    CLUSTER_DOWN, UNSUPPORTED_VERSION, classify, explain_refused_wait,
-};
-use crate::backend::redis::scripts;
 use crate::protocol::{BackendError, Cause, Result, Strings};
 use crate::runtime::{self, send_now};
 use crate::sync::MutexExt;

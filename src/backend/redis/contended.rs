@@ -20,9 +20,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::sharded;
-use crate::backend::redis::keys::Keys;
-use crate::backend::redis::router::Router;
+use super::cluster::sharded;
+use super::keys::Keys;
+use super::router::Router;
 use crate::protocol::Result;
 use crate::sync::MutexExt;
 
@@ -139,7 +139,6 @@ impl Subscriber {
             }
         };
         tracing::debug!(
-            target: "lockwright::backend::redis::contended",
             failure = %denial,
             "cannot use shard channels, so messages are broadcast"
         );
