@@ -7,7 +7,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::sleep;
 
 use crate::Client;
-use crate::locks::runner::wall_clock::simulate;
+use crate::jobs::runner::wall_clock::simulate;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

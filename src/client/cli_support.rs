@@ -4,7 +4,7 @@ pub use crate::duration::{
     EXPECTED as EXPECTED_DURATION, UnitWarning, WrittenDuration, parse as parse_duration,
 };
 pub use crate::engine::cache_timing::MIN_CYCLE_TIME;
-pub use crate::locks::{Skip, Slot, SlotRecord, SlotTime};
+pub use crate::jobs::{Skip, Slot, SlotRecord, SlotTime};
 pub use crate::protocol::generation::PREFIX as GENERATION_PREFIX;
 pub use crate::protocol::signal::{CallProbe, Resource};
 pub use crate::protocol::volume::PREFIX as VOLUME_PREFIX;

@@ -24,9 +24,11 @@ pub use config::Config;
 pub use connect::Connect;
 pub use faults::Faults;
 
+use crate::cache::Cache;
 use crate::engine::{LockTable, Session, bound_name, release_unused};
 use crate::error::LockError;
-use crate::locks::{Cache, Detached, Election, Fenced, Guard, Lock, RwLock, validate};
+use crate::jobs::Election;
+use crate::locks::{Detached, Fenced, Guard, Lock, RwLock, validate};
 use crate::protocol::{Kind, LockInfo, Operation, Request};
 use crate::runtime::with_timers;
 

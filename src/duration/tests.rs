@@ -150,7 +150,7 @@ fn serialized_settings_keep_their_text() {
 fn slot_times_keep_their_text() {
     use std::time::UNIX_EPOCH;
 
-    use crate::locks::SlotTime;
+    use crate::jobs::SlotTime;
 
     const YEAR_10000: u64 = 253_402_300_800;
     let mut rng = seeded();

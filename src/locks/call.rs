@@ -186,7 +186,7 @@ impl Lock {
     }
 
     /// Adds the lock's name to an acquire's error, and the reason to the loss of an enclosing call.
-    pub(super) fn explain(&self, error: LockError) -> LockError {
+    pub(crate) fn explain(&self, error: LockError) -> LockError {
         let lock = self.display_name();
         match (error, self.enclosing_loss()) {
             (LockError::Lost, Some(reason)) => LockError::Interrupted { lock, reason },
@@ -240,7 +240,7 @@ impl Guard {
         }
     }
 
-    pub(super) fn shared_name(&self) -> std::sync::Arc<str> {
+    pub(crate) fn shared_name(&self) -> std::sync::Arc<str> {
         match &self.multi {
             Some(_) => self.name().into(),
             None => self.entries[0].name.clone(),
@@ -248,7 +248,7 @@ impl Guard {
     }
 }
 
-pub(super) fn flatten<T, E: From<LockError>>(
+pub(crate) fn flatten<T, E: From<LockError>>(
     result: Result<Result<T, E>, WithError<Result<T, E>>>,
     name: &str,
 ) -> Result<T, E> {

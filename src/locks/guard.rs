@@ -34,12 +34,12 @@ pub(crate) type PerName<T> = SmallVec<[T; 1]>;
 #[must_use = "the lock is released when the guard is dropped: bind it with `let _guard = ..`"]
 pub struct Guard {
     /// One per name, sorted by name. Never empty.
-    pub(super) parts: PerName<GuardPart>,
+    pub(crate) parts: PerName<GuardPart>,
     pub(super) multi: Option<Arc<MultiStatus>>,
     /// The entry of each part. Keeps the local queues reachable by name while the lock is held.
-    pub(super) entries: PerName<Arc<LockEntry>>,
-    pub(super) span: HoldSpan,
-    pub(super) fails_fast: bool,
+    pub(crate) entries: PerName<Arc<LockEntry>>,
+    pub(crate) span: HoldSpan,
+    pub(crate) fails_fast: bool,
 }
 
 /// Watches the lock of suspended work. Work that never suspends needs none.
@@ -51,7 +51,7 @@ struct LossWatch<'a> {
 impl Guard {
     /// `token` is the one that all `parts` have been raised to.
     #[inline]
-    pub(super) fn new(
+    pub(crate) fn new(
         parts: PerName<GuardPart>,
         entries: PerName<Arc<LockEntry>>,
         token: i64,
@@ -437,7 +437,7 @@ impl Guard {
     }
 
     /// Moves every name into a holder, which callees can re-enter.
-    pub(super) fn make_reentrant(&mut self) {
+    pub(crate) fn make_reentrant(&mut self) {
         if self.parts.iter().all(|it| it.view().holder().is_some()) {
             return;
         }
@@ -449,7 +449,7 @@ impl Guard {
     }
 
     /// Transfers a dedicated read lock to a cache, or releases it if a writer is already waiting.
-    pub(super) fn into_cached_read(mut self) -> Option<CachedRead> {
+    pub(crate) fn into_cached_read(mut self) -> Option<CachedRead> {
         match self.parts[0].take_claim()? {
             Claim::Dedicated(hold) => CachedRead::new(*hold),
             Claim::Turn(_) | Claim::Permit(_) => None,
@@ -463,7 +463,7 @@ impl Guard {
         }
     }
 
-    pub(super) fn session(&self) -> &Arc<Session> {
+    pub(crate) fn session(&self) -> &Arc<Session> {
         self.entries[0].session()
     }
 }

@@ -174,7 +174,7 @@ impl Held {
         *self.0.keep_for.lock_unpoisoned()
     }
 
-    pub(super) fn status(&self) -> Status<'_> {
+    pub(crate) fn status(&self) -> Status<'_> {
         Status {
             first: &self.0.first,
             multi: self.0.multi.as_deref(),

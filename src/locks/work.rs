@@ -16,17 +16,17 @@ use std::pin::Pin;
 
 /// Makes rustc prove the auto traits of `Fut` before it descends into the future that captures this.
 /// A struct would cost one more level.
-pub(super) type ProveFirst<Fut> = PhantomData<Fut>;
+pub(crate) type ProveFirst<Fut> = PhantomData<Fut>;
 
 /// Boxes the future that `start` returns. Not inlined, so that its copy leaves the stack at once.
 #[inline(never)]
-pub(super) fn boxed<Fut>(start: impl FnOnce() -> Fut) -> Pin<Box<Fut>> {
+pub(crate) fn boxed<Fut>(start: impl FnOnce() -> Fut) -> Pin<Box<Fut>> {
     Box::pin(start())
 }
 
 /// Takes the function that starts the work. It can own a large future, as `|_| future` does, so the
 /// layers above it pass on a reference.
-pub(super) fn take<F>(start: &mut Option<F>) -> F {
+pub(crate) fn take<F>(start: &mut Option<F>) -> F {
     match start.take() {
         Some(start) => start,
         None => unreachable!("work starts only once"),

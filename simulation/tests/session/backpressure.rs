@@ -10,10 +10,10 @@ use futures_util::poll;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
+use crate::cache::{Cache, Cached};
 use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig};
 use crate::error::LockError;
 use crate::fleet::{Client, FAR, Fleet, NEAR, Speed, work};
-use crate::locks::{Cache, Cached};
 use crate::protocol::{Backend, BackendHandle, Kind};
 use crate::{MILLI, SECOND, shards};
 

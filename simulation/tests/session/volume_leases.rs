@@ -13,10 +13,10 @@ use async_trait::async_trait;
 use simulation::{LOCK_SCRIPT, seeds};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cache::{Cache, LoadError};
 use crate::clock::Clock;
 use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig, cache_timing};
 use crate::error::LockError;
-use crate::locks::{Cache, LoadError};
 use crate::node::Node;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::{

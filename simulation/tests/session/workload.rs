@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cache::Cached;
 use crate::checker::{Checker, Share};
 use crate::engine::LockTable;
 use crate::error::LockError;
-use crate::locks::{Cached, Guard, Lock};
+use crate::locks::{Guard, Lock};
 use crate::owner::Owner;
 use crate::protocol::{ALL_PERMITS, Feature, Kind};
 use crate::{MILLI, SECOND, one_in, pick, up_to};

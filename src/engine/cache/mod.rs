@@ -2,7 +2,7 @@
 //!
 //! A value is loaded and kept under a read lock on its key, which the cache releases as soon as a
 //! writer waits. The write starts only after that, so no lookup sees a value from before a completed
-//! write. `locks::cache` has the lookups and the values, and this module has their holds.
+//! write. `crate::cache` has the lookups and the values, and this module has their holds.
 //!
 //! # The life of an entry
 //!

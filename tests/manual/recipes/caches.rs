@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::hosts;
 
 extracted!("docs/recipes.md", tag_time);
-extracted!("src/locks/cache/keyed.rs", Token, get_token);
+extracted!("src/cache/keyed.rs", Token, get_token);
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -20,7 +20,7 @@ extracted!(
     run_bulk
 );
 extracted!("src/locks/permits.rs", pool, set_pool_size);
-extracted!("src/locks/slot/time.rs", nightly_slot);
+extracted!("src/jobs/slot/time.rs", nightly_slot);
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -6,8 +6,8 @@ use futures_util::FutureExt;
 use tokio::time::sleep;
 
 use super::{Cost, Meter};
+use crate::cache::Cache;
 use crate::fleet::{Client, Speed, work};
-use crate::locks::Cache;
 use crate::uneven::{Delay, SMALL_QUOTA};
 use crate::{MILLI, SECOND};
 

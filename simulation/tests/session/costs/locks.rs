@@ -10,7 +10,8 @@ use tokio::time::sleep;
 
 use super::{Cost, Meter, POOL};
 use crate::fleet::{Outcome, work};
-use crate::locks::{Election, Lock};
+use crate::jobs::Election;
+use crate::locks::Lock;
 use crate::owner::Owner;
 use crate::protocol::Kind;
 use crate::uneven::Delay;

@@ -13,9 +13,10 @@ use super::backend::BatchingBackend;
 use super::connection::Connection;
 use super::rows::Rows;
 use super::{Fleet, LEASE, UNAVAILABLE_AFTER};
+use crate::cache::{Cache, LoadError};
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig};
 use crate::error::LockError;
-use crate::locks::{Cache, LoadError, Lock};
+use crate::locks::Lock;
 use crate::protocol::{BackendHandle, Kind};
 
 const LOAD_TIME: Duration = Duration::from_millis(2);

@@ -9,9 +9,9 @@ use tokio::time::sleep;
 
 use super::link::{Link, Route};
 use super::primary::Primary;
+use crate::cache::Cache;
 use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig};
 use crate::error::LockError;
-use crate::locks::Cache;
 use crate::{SECOND, pick};
 
 /// How often each row has changed, which serves as its value.

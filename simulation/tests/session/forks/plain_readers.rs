@@ -9,11 +9,12 @@ use tokio::time::{sleep, timeout};
 use super::client::{Client, Table};
 use super::link::Route;
 use super::primary::Primary;
+use crate::cache::Cache;
 use crate::engine::LockTable;
 use crate::engine::cache_timing::UNMARKED_READER_TIME;
 use crate::error::LockError;
 use crate::history::connect;
-use crate::locks::{Cache, Guard, Lock};
+use crate::locks::{Guard, Lock};
 use crate::protocol::Kind;
 use crate::{MILLI, SECOND};
 

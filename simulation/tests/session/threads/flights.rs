@@ -9,9 +9,9 @@ use tokio::time::{sleep, timeout};
 use super::scheduler::{Race, explore};
 use super::{KEY, MOMENT, Task};
 use crate::SECOND;
+use crate::cache::Cache;
 use crate::error::LockError;
 use crate::fleet::{Fleet, NEAR};
-use crate::locks::Cache;
 
 const OLD: u64 = 1;
 const NEW: u64 = 2;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::scheduler::{Race, explore};
 use super::{KEY, Task};
+use crate::cache::Cache;
 use crate::error::LockError;
 use crate::fleet::{Fleet, NEAR};
-use crate::locks::Cache;
 
 async fn get(cache: &Cache<u64>, row: u64) -> u64 {
     *cache.get(KEY, ready(Ok::<_, LockError>(row))).await.unwrap()

@@ -13,9 +13,9 @@ use super::caller::{Caller, OnDrop};
 use super::errors::{Call, INVALID_KEY, MIN_LOAD_LIMIT};
 use super::observer::{Activity, Change, Property};
 use super::program::{ABSENT, Fault, Form, INVALID, KEYS, Lookup, Mode, PAIR, Step, Tag, Target};
+use crate::cache::{LoadError, TupleKey};
 use crate::engine::CallStack;
 use crate::error::LockError;
-use crate::locks::{LoadError, TupleKey};
 use crate::protocol::Kind;
 
 /// How long a lookup may wait behind one that is no longer polled, and for its own requests.

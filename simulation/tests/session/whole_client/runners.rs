@@ -15,7 +15,7 @@ use super::observer::Property;
 use super::program::{Fault, LockStep, Misstep, RunnerStep, Step, Style};
 use super::world::UNAVAILABLE_AFTER;
 use crate::error::LockError;
-use crate::locks::runner::wall_clock;
+use crate::jobs::runner::wall_clock;
 use crate::locks::{Held, Lock};
 use crate::{MILLI, SECOND};
 

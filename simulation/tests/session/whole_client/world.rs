@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::observer::{Observer, Property};
 use super::program::{CLIENTS, Fault, KEYS, Mode, Program};
 use super::signal::Signal;
+use crate::cache::{Cache, Cached};
 use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig, cache_timing};
-use crate::locks::{Cache, Cached};
 use crate::node::{CLUSTER, Node, SENTINEL};
 use crate::{SECOND, shards, transport};
 

@@ -20,7 +20,7 @@ extracted!(
     in_queue,
     in_pool
 );
-extracted!("src/locks/cache/cached.rs", count_down);
+extracted!("src/cache/cached.rs", count_down);
 
 /// Replaces the library's function, so that a test may run across the full hour.
 fn current_slot(_period: Duration) -> Result<SystemTime> {

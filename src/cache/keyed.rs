@@ -13,7 +13,7 @@ use super::error::LoadError;
 use super::handle::Cache;
 use super::key_text::{KeyText, as_integer};
 use crate::error::LockError;
-use crate::locks::lock::Lock;
+use crate::locks::Lock;
 use crate::locks::validate::MAX_NAMES;
 use crate::locks::work::{ProveFirst, boxed};
 

@@ -18,14 +18,14 @@ mod uncancellable;
 use std::time::Duration;
 
 pub use self::adapter::{Adapter, Transaction};
-pub(super) use self::invalidate::is_invalidated;
+pub use self::invalidate::is_invalidated;
 use self::pool::Settings;
 pub use self::pool::{FencedPool, TransactionPool};
 use self::run::run;
 use self::table::Table;
-use super::{Guard, Lock};
 use crate::engine::CallStack;
 use crate::error::{LockError, quote};
+use crate::locks::{Guard, Lock};
 use crate::protocol::Kind;
 
 impl Lock {

@@ -92,21 +92,21 @@ use super::uncancellable::Uncancellable;
 /// <details><summary>SeaORM</summary>
 ///
 /// ````rs
-#[doc = include_str!("../../../examples/adapters/sea_orm.rs")]
+#[doc = include_str!("../../examples/adapters/sea_orm.rs")]
 /// ````
 ///
 /// </details>
 /// <details><summary>diesel-async</summary>
 ///
 /// ````rs
-#[doc = include_str!("../../../examples/adapters/diesel_async.rs")]
+#[doc = include_str!("../../examples/adapters/diesel_async.rs")]
 /// ````
 ///
 /// </details>
 /// <details open><summary>tokio-postgres, with deadpool</summary>
 ///
 /// ````rs
-#[doc = include_str!("../../../examples/adapters/deadpool_postgres.rs")]
+#[doc = include_str!("../../examples/adapters/deadpool_postgres.rs")]
 /// ````
 ///
 /// </details>

@@ -22,9 +22,9 @@ use self::failure::Failure;
 use self::queue::Queue;
 use self::schedule::Schedule;
 use self::scheduled::Scheduled;
-use super::held::Held;
-use super::lock::Lock;
 use crate::error::LockError;
+use crate::locks::Held;
+use crate::locks::Lock;
 
 /// This host's part in a job of [`Lock::spawn_every`], [`Lock::spawn_at`] or [`Lock::spawn_loop`].
 ///

@@ -15,7 +15,7 @@ use super::options::Options;
 use super::read_lock::{Protection, ReadLock};
 use crate::engine::{CallStack, Load, LockEntry};
 use crate::error::{LockError, TimeoutCause};
-use crate::locks::lock::Lock;
+use crate::locks::Lock;
 use crate::locks::{cycle, validate};
 use crate::protocol::{Feature, Kind};
 use crate::runtime::with_timers;

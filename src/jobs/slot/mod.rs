@@ -9,12 +9,12 @@ use std::time::{Duration, SystemTime};
 use futures_util::TryFutureExt;
 use tokio::time::{Instant, sleep};
 
-use super::guard::Guard;
-use super::held::Held;
-use super::lock::Lock;
-use super::work::ProveFirst;
 use crate::engine::Session;
 use crate::error::{LockError, LossReason, quote};
+use crate::locks::Guard;
+use crate::locks::Held;
+use crate::locks::Lock;
+use crate::locks::work::ProveFirst;
 use crate::owner::Owner;
 use crate::protocol::Kind;
 use crate::runtime::with_timers;

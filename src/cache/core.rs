@@ -19,9 +19,9 @@ use crate::engine::{
     CallStack, EndedEntries, Generations, LockEntry, LockTable, Session, Ticket, Validity, Volumes,
     renew_entries,
 };
-use crate::locks::transaction;
 use crate::owner::Owner;
 use crate::sync::atomic::AtomicBool;
+use crate::transaction;
 
 /// What the clones of a cache share.
 pub struct Core<T> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::time::SlotTime;
 use crate::engine::Session;
 use crate::error::LockError;
-use crate::locks::fenced::Fenced;
+use crate::locks::Fenced;
 use crate::protocol::FencedWrite;
 
 const SUFFIX: &str = ":slot";

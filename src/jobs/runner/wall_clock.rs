@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::locks::slot::SlotTime;
+use crate::jobs::slot::SlotTime;
 
 /// A thread that is preempted between its readings of the clocks reads them again.
 const MAX_READING_TIME: Duration = Duration::from_micros(500);

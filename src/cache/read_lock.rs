@@ -13,8 +13,8 @@ use crate::engine::{
     LockEntry, LockOptions, OwnedTicket, Priority, RETRY_DELAY, is_unbroken,
 };
 use crate::error::LockError;
-use crate::locks::guard::Guard;
-use crate::locks::lock::Lock;
+use crate::locks::Guard;
+use crate::locks::Lock;
 use crate::owner::Owner;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::{BackendError, Feature, Kind};

@@ -10,11 +10,11 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::fenced::Fenced;
-use super::guard::Guard;
-use super::lock::Lock;
 use crate::engine::LockEntry;
 use crate::error::LockError;
+use crate::locks::Fenced;
+use crate::locks::Guard;
+use crate::locks::Lock;
 use crate::protocol::{Kind, Request};
 use crate::runtime::with_timers;
 

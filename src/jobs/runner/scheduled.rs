@@ -21,7 +21,7 @@ use super::task::{self, Outcome, Plan};
 use super::wall_clock::now;
 use super::{JobRunner, Run};
 use crate::error::{LockError, quote};
-use crate::locks::slot::{Slot, SlotTime};
+use crate::jobs::slot::{Slot, SlotTime};
 use crate::locks::{Fenced, Guard, Held, Lock, validate};
 use crate::protocol::Feature;
 use crate::telemetry::JobLog;

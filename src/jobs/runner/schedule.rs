@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::failure::Failure;
 use super::wall_clock::now;
 use crate::error::LockError;
-use crate::locks::slot::{SlotTime, current_slot};
+use crate::jobs::slot::{SlotTime, current_slot};
 use crate::telemetry::JobLog;
 
 /// Tokio's timers ignore a step of the wall clock and a suspend, so a wait reads the clock this often.

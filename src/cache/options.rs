@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::store::Entry;
 use crate::engine::{Session, Validity, cache_timing};
-use crate::locks::lock::Lock;
+use crate::locks::Lock;
 use crate::protocol::Feature;
 
 /// The settings of one handle.

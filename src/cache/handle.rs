@@ -15,7 +15,7 @@ use super::options::Options;
 use super::weigher::Weigher;
 use crate::engine::{CallStack, EndedEntries, Generations, LockTable};
 use crate::error::LockError;
-use crate::locks::lock::Lock;
+use crate::locks::Lock;
 use crate::locks::validate::MAX_NAMES;
 use crate::locks::work::{ProveFirst, boxed};
 use crate::protocol::{Kind, generation};

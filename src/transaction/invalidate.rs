@@ -73,7 +73,7 @@ struct Key {
 
 impl Lock {
     /// Makes a write that changes nothing, on the write lock of one key.
-    pub(in crate::locks) async fn invalidate(self) -> Result<(), LockError> {
+    pub(crate) async fn invalidate(self) -> Result<(), LockError> {
         match Invalidations::current() {
             Some(invalidations) => invalidations.defer(&self),
             None => self.call_to_completion(|_| ready(Ok(()))).await,

@@ -1,0 +1,14 @@
+//! Work that one of several hosts does: a queue's jobs, a schedule's runs, and a leader's term.
+//!
+//! Start at [`runner`], the loop behind `Lock::spawn_loop` and `Lock::spawn_every`. A scheduled run
+//! is recorded in its [`slot`]. An [`election`] is a lock whose holder publishes a value.
+
+mod election;
+pub mod runner;
+pub mod slot;
+
+pub use election::{Election, Leader};
+pub use runner::JobRunner;
+pub use slot::current_slot;
+#[cfg(feature = "cli")]
+pub use slot::{Skip, Slot, SlotRecord, SlotTime};
