@@ -96,11 +96,11 @@ pub trait Driver: Clone + Send + Sync + 'static {
 #[must_use]
 pub struct FencedPool<P> {
     pub(super) pool: P,
-    pub(super) settings: Settings,
+    pub(crate) settings: Settings,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     pub time_limit: Duration,
     /// As the application gave it. `None` for the default.
     table: Option<Arc<str>>,

@@ -9,7 +9,7 @@ use chrono_tz::Europe::Berlin;
 use lockwright::Client;
 use tokio::time::{advance, sleep};
 
-extracted!("src/jobs/runner/mod.rs", in_berlin);
+extracted!("src/jobs/runner/methods.rs", in_berlin);
 
 const MINUTE: Duration = Duration::from_secs(60);
 const STEP: Duration = Duration::from_millis(10);
