@@ -12,7 +12,7 @@ use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
 use super::validate;
 use crate::engine::{
-    self, Acquire, Complete, GuardView, KeptName, LockTable, MAX_CONCURRENT_REQUESTS,
+    self, Acquire, Complete, GuardView, KeptName, LockOptions, LockTable, MAX_CONCURRENT_REQUESTS,
 };
 use crate::error::{LockError, quote};
 use crate::protocol::{Feature, Kind, TicketId, TicketTags};
@@ -131,11 +131,23 @@ impl Detached {
         let mut entries: PerName<_> = names.iter().map(|name| name.entry.clone()).collect();
         entries.sort_by(|left, right| left.name.cmp(&right.name));
         let mut lock = Lock::new(self.kind, entries.clone());
-        lock.options.lease = self.lease_ms.map(Duration::from_millis);
-        lock.options.tags.label = names.first().and_then(|it| TicketTags::of(&it.ticket).label);
-        if self.kind.is_semaphore() {
-            lock.options.weight = self.permits;
-        }
+        lock.options = LockOptions {
+            kind: self.kind,
+            weight: if self.kind.is_semaphore() {
+                self.permits
+            } else {
+                1
+            },
+            lease: self.lease_ms.map(Duration::from_millis),
+            tags: TicketTags {
+                label: names.first().and_then(|it| TicketTags::of(&it.ticket).label),
+                ..lock.options.tags
+            },
+            // The handle does not store these.
+            is_dedicated: false,
+            max_hold: None,
+            on_wait: None,
+        };
         lock.validate()?;
 
         let resume = engine::resume(Acquire::new(&lock.options), &names, self.token);

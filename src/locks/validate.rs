@@ -76,7 +76,17 @@ pub fn cache_key(name: &str, key: &str) -> Result<(), LockError> {
 }
 
 pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError> {
-    if let Some(lease) = options.lease.filter(|lease| *lease != session.config.lease) {
+    let LockOptions {
+        kind,
+        weight,
+        lease,
+        ref tags,
+        // Every backend accepts any value of these.
+        is_dedicated: _,
+        max_hold: _,
+        on_wait: _,
+    } = *options;
+    if let Some(lease) = lease.filter(|lease| *lease != session.config.lease) {
         if !(MIN_LEASE..=MAX_LEASE).contains(&lease) {
             return Err(LockError::Refused(format!(
                 "invalid lease {lease:?}: expected 1 s to 24 h"
@@ -84,10 +94,10 @@ pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError
         }
         session.capabilities().require(Feature::PerLockLeases)?;
     }
-    if options.tags.is_fair && options.kind.is_read_write() {
+    if tags.is_fair && kind.is_read_write() {
         session.capabilities().require(Feature::FairRwLocks)?;
     }
-    match (options.kind, options.weight) {
+    match (kind, weight) {
         (Kind::Semaphore { limit }, weight) => semaphore(limit, weight, session),
         (_, 1) => Ok(()),
         (_, weight) => Err(LockError::Refused(misplaced_weight(weight))),

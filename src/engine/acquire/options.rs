@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::engine::lease::owned::PositionCallback;
 use crate::protocol::{Kind, TicketTags};
 
-/// How the caller wants to hold a lock.
+/// How the caller wants to hold a lock. Each rule names every field, so that the compiler asks about a
+/// new one.
 #[derive(Clone)]
 pub struct LockOptions {
     pub kind: Kind,

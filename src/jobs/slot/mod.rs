@@ -68,7 +68,7 @@ impl Slot {
             time,
             lock: lock.clone(),
             started,
-            deadline: started + lock.timeout,
+            deadline: started + lock.wait.timeout,
         })
     }
 

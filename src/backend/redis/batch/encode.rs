@@ -65,13 +65,30 @@ pub struct Item<'a> {
 impl Item<'_> {
     fn can_join_group_of(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.request, other.request);
+        // A group sends the terms of its first request, so each field of the terms has to be compared.
+        let Request {
+            permits,
+            limit,
+            lease,
+            owner,
+            // These reach the script in other ways, or not at all.
+            lock: _,
+            ticket: _,
+            kind: _,
+            waiter_timeout: _,
+            is_relaxed: _,
+            is_queued_owner: _,
+            may_rejoin: _,
+            token_hint: _,
+            since: _,
+        } = ours;
         self.operation == other.operation
             && self.token_floor == other.token_floor
-            && ours.permits == theirs.permits
-            && ours.limit == theirs.limit
-            && ours.lease == theirs.lease
+            && *permits == theirs.permits
+            && *limit == theirs.limit
+            && *lease == theirs.lease
             && ours.has_short_timeouts() == theirs.has_short_timeouts()
-            && ours.owner == theirs.owner
+            && *owner == theirs.owner
             && &*ours.ticket != GROUP_SEPARATOR
     }
 }
