@@ -345,13 +345,13 @@ impl Connect {
         let session = client.session();
         // A refusal can come from one host among several, or from a server that a host has named.
         let is_down = OnceCell::new();
-        let probe = || settings.kind.is_refused_by_all(&settings.url.hosts);
+        let is_refused = || settings.kind.is_refused_by_all(&settings.url.hosts);
         let may_give_up = |error: &BackendError| {
             settings.backend.fails_if_refused && error.is_connection_refused()
         };
         let ping = |_| async {
             match session.link.ping().await {
-                Err(error) if may_give_up(&error) && *is_down.get_or_init(probe).await => {
+                Err(error) if may_give_up(&error) && *is_down.get_or_init(is_refused).await => {
                     Ok(Err(error))
                 }
                 result => result.map(Ok),

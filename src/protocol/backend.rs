@@ -143,8 +143,8 @@ pub trait Backend: Send + Sync + 'static {
         self.call(Operation::Revoke, &request).await.map(drop)
     }
 
-    /// Starts a liveness check. An unresponsive server results in [`Event::Disconnected`].
-    fn probe(&self) {}
+    /// Starts a health check. An unresponsive server results in [`Event::Disconnected`].
+    fn check_health(&self) {}
 
     /// Starts gathering what [`Event::PrimaryChanged`] needs to date a loss. Only a client with write
     /// locks calls this, so that no other pays for it. Idempotent.

@@ -39,7 +39,7 @@ pub struct CallProbe {
     pub awaited: Resource,
 }
 
-/// A lock, or a turn among the siblings in one of its holders.
+/// A lock, or the guards in one of its holders that block a sibling.
 ///
 /// Its text is `PROBE_PREFIX`, and 16 and 6 hexadecimal digits for its fields, which just fits a label.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -51,7 +51,7 @@ pub struct Resource {
 impl Resource {
     const WHOLE_LOCK: u32 = 0;
     const INDEPENDENT_RW_LOCK: u32 = 1;
-    const TURNS: std::ops::Range<u32> = 2..1 << 24;
+    const BLOCKERS: std::ops::Range<u32> = 2..1 << 24;
 
     /// Returns the lock with this name.
     pub fn lock(name: &str) -> Self {
@@ -69,13 +69,13 @@ impl Resource {
         }
     }
 
-    /// Returns a turn within the lock `name`. Only the holder's client derives it from `identity`, so
-    /// that hash need not be stable.
-    pub fn turn(name: &str, identity: impl Hash) -> Self {
+    /// Returns a set of guards within the lock `name`. Only the holder's client derives it from `identity`,
+    /// so that hash need not be stable.
+    pub fn blockers(name: &str, identity: impl Hash) -> Self {
         let mut hasher = DefaultHasher::new();
         identity.hash(&mut hasher);
         Self {
-            part: Self::TURNS.start + hasher.finish() as u32 % Self::TURNS.len() as u32,
+            part: Self::BLOCKERS.start + hasher.finish() as u32 % Self::BLOCKERS.len() as u32,
             ..Self::lock(name)
         }
     }
@@ -114,8 +114,8 @@ mod tests {
     fn resource_is_a_signal_label_that_reads_back() {
         let lock = Resource::lock("a");
         assert_eq!(lock.to_string(), "lockwright:probe:af63dc4c8601ec8c000000");
-        let turns = (0..1000).map(|level| Resource::turn("a", level));
-        for resource in turns.chain([lock, Resource::independent_rw_lock("a")]) {
+        let blockers = (0..1000).map(|level| Resource::blockers("a", level));
+        for resource in blockers.chain([lock, Resource::independent_rw_lock("a")]) {
             let label = resource.to_string();
             assert!(is_signal(&label) && label.len() <= MAX_LABEL_BYTES);
             assert_eq!(Resource::parse(&label), Some(resource));

@@ -22,8 +22,8 @@ pub const COVERED_LEASE: Duration = Duration::from_secs(10 * 60);
 /// The longest pause between two passes of the watchdog. With a short lease, it is a quarter of that.
 pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A client that holds anything checks on its server at least this often, with a probe or a renewal.
-pub const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A client that holds anything checks its server's health at least this often. A renewal counts.
+pub const MAX_HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The longest initial lease of a lock that the backend hands off to a waiter.
 ///

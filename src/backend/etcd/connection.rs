@@ -44,7 +44,7 @@ pub struct Connector {
     pub transport: Transport,
     pub credentials: Option<Credentials>,
     /// A key that the client may read. It does not need to exist.
-    pub probe_key: String,
+    pub unused_key: String,
     pub response_timeout: Duration,
 }
 
@@ -93,7 +93,7 @@ impl Protocol for Connector {
         });
         match &self.credentials {
             Some(credentials) => client.authenticate(credentials).await?,
-            None => drop(client.probe().await?),
+            None => drop(client.read_header().await?),
         }
 
         let connection = client.clone();
@@ -106,7 +106,7 @@ impl Protocol for Connector {
                 Err(error) = connection.refresh_tokens() => error,
                 // HTTP/2 pings would not do: etcd disconnects a client that sends them while idle,
                 // and a member answers them even without a quorum.
-                error = connection.liveness.monitor(timeout, || connection.probe()) => error,
+                error = connection.liveness.monitor(timeout, || connection.read_header()) => error,
             }
         });
         Ok(Connected { client, driver })
@@ -159,9 +159,9 @@ impl Connection {
     }
 
     /// Makes a linearizable read, which shows that the member has a quorum.
-    pub async fn probe(&self) -> Result<ResponseHeader> {
-        let request = RangeRequest::from(KeyRange::single(&self.settings.probe_key));
-        let response: RangeResponse = self.call(Method::PROBE, request).await?;
+    pub async fn read_header(&self) -> Result<ResponseHeader> {
+        let request = RangeRequest::from(KeyRange::single(&self.settings.unused_key));
+        let response: RangeResponse = self.call(Method::READ_HEADER, request).await?;
         Ok(response.header.unwrap_or_default())
     }
 

@@ -72,7 +72,7 @@ impl Keys {
     }
 
     /// Returns a key that is only read, for the header of the response.
-    pub fn probe(&self) -> String {
+    pub fn unused(&self) -> String {
         format!("{}lockwright:probe", self.prefix)
     }
 

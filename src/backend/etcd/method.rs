@@ -18,7 +18,7 @@ pub struct Method {
 
 impl Method {
     pub const RANGE: Self = Self::new("/etcdserverpb.KV/Range", Lane::Read);
-    pub const PROBE: Self = Self::new("/etcdserverpb.KV/Range", Lane::Urgent);
+    pub const READ_HEADER: Self = Self::new("/etcdserverpb.KV/Range", Lane::Urgent);
     pub const PUT: Self = Self::new("/etcdserverpb.KV/Put", Lane::Write);
     pub const DELETE: Self = Self::new("/etcdserverpb.KV/DeleteRange", Lane::Write);
     pub const TXN: Self = Self::new("/etcdserverpb.KV/Txn", Lane::Write);

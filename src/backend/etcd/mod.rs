@@ -108,7 +108,7 @@ impl Etcd {
             dialer: Dialer::from_url(url, transport)?,
             credentials: Credentials::from_url(url, options)?,
             transport,
-            probe_key: keys.probe(),
+            unused_key: keys.unused(),
             response_timeout: policy.response_timeout(),
         };
         let members = url.hosts.iter().map(|host| HostPort::parse(host, DEFAULT_PORT));

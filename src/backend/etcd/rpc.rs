@@ -74,7 +74,7 @@ impl Connection {
         loop {
             let request = LeaseRequest { id, keys: false };
             let lease: LeaseResponse = self.call(Method::KEEP_ALIVE, request).await?;
-            let raft_term = self.probe().await?.raft_term;
+            let raft_term = self.read_header().await?.raft_term;
             if lease.header.unwrap_or_default().raft_term == raft_term {
                 return Ok((lease.ttl > 0).then_some(raft_term));
             }

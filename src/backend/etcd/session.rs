@@ -36,7 +36,7 @@ pub struct Leases {
 
 impl Leases {
     async fn start(connection: &Connection, ttl: Duration) -> Result<Self> {
-        let raft_term = connection.probe().await?.raft_term;
+        let raft_term = connection.read_header().await?.raft_term;
         let expires_at = clock::now() + ttl;
         let id = connection.grant_lease(ttl).await?.id;
         Ok(Self {

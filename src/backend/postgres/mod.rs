@@ -200,8 +200,8 @@ impl Backend for PostgresBackend {
         self.closer.close();
     }
 
-    fn probe(&self) {
-        self.connection.probe();
+    fn check_health(&self) {
+        self.connection.check_health();
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {

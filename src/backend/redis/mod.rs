@@ -230,7 +230,7 @@ impl RedisBackend {
             return Ok(());
         }
         let (key, channel) = ([self.keys.lock(name)], self.keys.channel(name));
-        let call = ScriptCall::new(&scripts::PROBE, &key, &[&channel]);
+        let call = ScriptCall::new(&scripts::DETECT_SHARDING, &key, &[&channel]);
         let reply = self.router.eval_boxed(&call).await?;
         self.polling.decide(reply.concat() == "sharded");
         if self.polling.is_enabled() {
@@ -316,7 +316,7 @@ impl Backend for RedisBackend {
         if let Router::Single(connection) = &*self.router
             && connection.lineage().needs_check()
         {
-            connection.probe();
+            connection.check_health();
         }
     }
 
@@ -329,8 +329,8 @@ impl Backend for RedisBackend {
         }
     }
 
-    fn probe(&self) {
-        self.router.probe();
+    fn check_health(&self) {
+        self.router.check_health();
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {

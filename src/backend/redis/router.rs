@@ -65,8 +65,8 @@ impl Router {
         }
     }
 
-    pub fn probe(&self) {
-        self.nodes().iter().for_each(|node| node.probe());
+    pub fn check_health(&self) {
+        self.nodes().iter().for_each(|node| node.check_health());
     }
 
     /// Runs a script on the server that stores its first key.

@@ -23,7 +23,7 @@ pub static REDISSON: Script = Script::new(concat!(
     include_str!("../../../lua/redisson/acquire.v4.lua"),
 ));
 
-pub static PROBE: Script = Script::new(include_str!("../../../lua/probe.v2.lua"));
+pub static DETECT_SHARDING: Script = Script::new(include_str!("../../../lua/probe.v2.lua"));
 /// Replaces [`LOCK`] in polling mode.
 pub static POLLING_LOCK: LazyLock<Script> = LazyLock::new(|| {
     Script::new([include_str!("../../../lua/polling.v2.lua"), LOCK_SCRIPT].concat().leak())
@@ -32,7 +32,14 @@ pub static POLLING_LOCK: LazyLock<Script> = LazyLock::new(|| {
 pub static CLUSTER_LOCK: LazyLock<Script> =
     LazyLock::new(|| Script::new(lock_script::for_cluster().leak()));
 
-pub static ALL: [&Script; 6] = [&LOCK, &PROBE, &INSPECT, &FENCED, &DISCARD, &REDISSON];
+pub static ALL: [&Script; 6] = [
+    &LOCK,
+    &DETECT_SHARDING,
+    &INSPECT,
+    &FENCED,
+    &DISCARD,
+    &REDISSON,
+];
 
 /// Returns the source of a script that does nothing, and whose hash depends on those of `scripts`.
 /// It is loaded after them, so one call shows whether a server has them all. `SCRIPT EXISTS` would
@@ -175,7 +182,7 @@ mod tests {
         assert_unchanged("discard.v1", &DISCARD);
         assert_unchanged("fenced.v3", &FENCED);
         assert_unchanged("inspect.v2", &INSPECT);
-        assert_unchanged("probe.v2", &PROBE);
+        assert_unchanged("probe.v2", &DETECT_SHARDING);
         assert_unchanged("redisson.v4", &REDISSON);
     }
 

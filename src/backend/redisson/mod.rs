@@ -271,8 +271,8 @@ impl Backend for RedissonBackend {
         Some(start(self.router.exit_config(&self.config), &self.options))
     }
 
-    fn probe(&self) {
-        self.router.probe();
+    fn check_health(&self) {
+        self.router.check_health();
     }
 
     async fn ping(&self, client_id: &str) -> Result<()> {

@@ -131,8 +131,8 @@ impl Suspect {
                 (SuspectGuard::Permit { .. }, _) => DeadlockCause::NestedPermit,
                 _ if !self.conflicts() => continue,
                 (SuspectGuard::OtherClient { .. }, _) => DeadlockCause::OtherClient,
-                (_, Runner::Future(probe)) => match probe.upgrade() {
-                    Some(probe) if probe.is_suspended().await => DeadlockCause::SuspendedSibling,
+                (_, Runner::Future(future)) => match future.upgrade() {
+                    Some(future) if future.is_suspended().await => DeadlockCause::SuspendedSibling,
                     _ => continue,
                 },
                 _ => DeadlockCause::BareGuard,
@@ -176,7 +176,7 @@ impl Suspect {
         };
         let user = match &runner {
             Runner::Task(user) => *user,
-            Runner::Future(probe) => probe.upgrade()?.user,
+            Runner::Future(future) => future.upgrade()?.user,
             Runner::Blocking => return None,
         };
         (user == User::current()).then_some(runner)

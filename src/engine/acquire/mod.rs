@@ -200,7 +200,7 @@ impl Acquire<'_> {
             }
             let _ = timeout(outage_limit, found.holder.settled()).await;
         };
-        // Once another future of the owner has entered, this one need not wait for its turn.
+        // Once another future of the owner has entered, this one need not wait any longer.
         let poll_again_when_owner_enters = async {
             let Some(slot) = &found.owner_slot else {
                 return pending::<Infallible>().await;
@@ -229,7 +229,7 @@ impl Acquire<'_> {
             lent.map_err(unanswered)??;
             part.confirm();
         }
-        // A waiter's turn may come after the lock has been lost.
+        // A waiter may be admitted after the lock has been lost.
         if part.view().is_held() {
             Ok(Reentry::Entered(part))
         } else {

@@ -1,14 +1,14 @@
 //! Names what a call holds and waits for, as the nodes of the wait-for graph.
 //!
 //! Outside a holder, a waiter waits for the whole lock. Inside, it waits only for the siblings below its
-//! caller, so each [`SiblingTurn`] is a resource of its own.
+//! caller, so each set of [`Blockers`] is a resource of its own.
 
 use std::iter;
 
 use super::strategy::Acquire;
 use super::table::LockEntry;
 use crate::engine::reentry::holder::Holder;
-use crate::engine::reentry::record::{GuardId, SiblingTurn};
+use crate::engine::reentry::record::{Blockers, GuardId};
 use crate::engine::session::Session;
 use crate::protocol::signal::Resource;
 use crate::protocol::{Feature, Kind};
@@ -19,16 +19,16 @@ impl Acquire<'_> {
         let Some(found) = self.find(entry).ok()? else {
             return Some(whole_lock(entry.session(), &entry.name, self.options.kind));
         };
-        let turn = found.holder.inspect(|record| record.awaited_turn(self.entrant(&found)))?;
-        Some(turn_in(&found.holder, turn))
+        let blockers = found.holder.inspect(|record| record.blockers_of(self.entrant(&found)))?;
+        Some(blockers_in(&found.holder, blockers))
     }
 }
 
-/// Returns the lock of `guard`, and the turns for which it keeps siblings waiting.
+/// Returns the lock of `guard`, and each set of blockers that it belongs to.
 pub fn held_resources(holder: &Holder, guard: GuardId) -> impl Iterator<Item = Resource> {
-    let turns = holder.inspect(|record| record.turns_taken_by(guard));
+    let sets = holder.inspect(|record| record.blockers_including(guard));
     iter::once(whole_lock(&holder.session, &holder.name, holder.kind))
-        .chain(turns.into_iter().map(|turn| turn_in(holder, turn)))
+        .chain(sets.into_iter().map(|blockers| blockers_in(holder, blockers)))
 }
 
 fn whole_lock(session: &Session, name: &str, kind: Kind) -> Resource {
@@ -40,6 +40,6 @@ fn whole_lock(session: &Session, name: &str, kind: Kind) -> Resource {
 }
 
 /// An owner can have a holder in each of several clients, so the ticket is part of the identity.
-fn turn_in(holder: &Holder, turn: SiblingTurn) -> Resource {
-    Resource::turn(&holder.name, (&holder.ticket().request.ticket, turn))
+fn blockers_in(holder: &Holder, blockers: Blockers) -> Resource {
+    Resource::blockers(&holder.name, (&holder.ticket().request.ticket, blockers))
 }

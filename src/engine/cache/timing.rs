@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use crate::protocol::timing::{
-    DEFAULT_LEASE, MAX_PROBE_INTERVAL, RECHECK_INTERVAL, WATCHDOG_INTERVAL,
+    DEFAULT_LEASE, MAX_HEALTH_CHECK_INTERVAL, RECHECK_INTERVAL, WATCHDOG_INTERVAL,
 };
 
 /// The default length of a volume lease, and so the time for which a crashed reader delays a write.
@@ -123,8 +123,8 @@ const _: () = {
         "the watchdog must get two attempts to renew a volume lease"
     );
     assert!(
-        ms(LEASE) / 3 <= ms(MAX_PROBE_INTERVAL),
-        "an idle cache must need no probes beside its renewals"
+        ms(LEASE) / 3 <= ms(MAX_HEALTH_CHECK_INTERVAL),
+        "an idle cache must need no health checks beside its renewals"
     );
     assert!(
         2 * ms(POLL_INTERVAL) < ms(WRITER_HEAD_START),

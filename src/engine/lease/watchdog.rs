@@ -14,10 +14,10 @@ use crate::engine::session::release::deferred::defer;
 use crate::engine::session::renewal::{EarlyRenewal, renew, renew_entries};
 use crate::engine::session::shutdown::exit::on_runtime_gone;
 use crate::engine::session::ticket::Ticket;
-use crate::protocol::timing::{EARLY_RENEWAL_DELAY, MAX_PROBE_INTERVAL, WATCHDOG_INTERVAL};
+use crate::protocol::timing::{EARLY_RENEWAL_DELAY, MAX_HEALTH_CHECK_INTERVAL, WATCHDOG_INTERVAL};
 
-/// A renewal that stands in for a probe is followed by one if its reply takes longer than this.
-const PROBE_DELAY: Duration = Duration::from_millis(100);
+/// A renewal that stands in for a health check is followed by one if its reply takes longer.
+const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(100);
 
 pub fn spawn(session: &Arc<Session>, early_renewals: UnboundedReceiver<EarlyRenewal>) {
     let watchdog = Watchdog {
@@ -97,16 +97,16 @@ impl Watchdog {
 ///
 /// The holds that become due before the next pass are renewed together, when the first of them is due.
 ///
-/// While the client holds anything, each pass also probes the server, because the replacement of a
-/// dead one may grant the same locks to others. An idle cache needs no probe, because it renews its
+/// While the client holds anything, each pass also checks the server's health, because the replacement
+/// of a dead one may grant the same locks to others. An idle cache needs no check, because it renews its
 /// volume lease every 2 s. With Sentinel or Cluster, a failover can take only 3 s, so the client
-/// probes there too.
+/// checks there too.
 struct Pass {
     overdue: Vec<Arc<Ticket>>,
     entries: Vec<Arc<Ticket>>,
     renewals: Vec<Arc<Ticket>>,
     renew_at: Instant,
-    must_probe: bool,
+    must_check_health: bool,
 }
 
 impl Pass {
@@ -117,7 +117,7 @@ impl Pass {
             entries: Vec::new(),
             renewals: Vec::new(),
             renew_at: now + period,
-            must_probe: false,
+            must_check_health: false,
         };
         session.registry.visit_active(session.backend.clock()() + period, |ticket| {
             if ticket.is_overdue() {
@@ -125,9 +125,9 @@ impl Pass {
             }
             if ticket.is_in_use() {
                 let is_short_volume =
-                    ticket.is_volume() && ticket.current_lease() / 3 <= MAX_PROBE_INTERVAL;
+                    ticket.is_volume() && ticket.current_lease() / 3 <= MAX_HEALTH_CHECK_INTERVAL;
                 has_short_volume |= is_short_volume;
-                pass.must_probe |= !is_short_volume;
+                pass.must_check_health |= !is_short_volume;
             }
             match ticket.time_to_renewal().filter(|delay| *delay <= period) {
                 Some(_) if ticket.is_idle_entry() => pass.entries.push(ticket.clone()),
@@ -138,7 +138,7 @@ impl Pass {
                 None => {}
             }
         });
-        pass.must_probe |= match has_short_volume {
+        pass.must_check_health |= match has_short_volume {
             true => session.capabilities().can_change_primary,
             false => session.registry.has_idle(),
         };
@@ -150,8 +150,8 @@ impl Pass {
         for ticket in self.overdue.drain(..) {
             defer(session, &ticket);
         }
-        if self.must_probe {
-            session.backend.probe();
+        if self.must_check_health {
+            session.backend.check_health();
         }
         renew_entries(session, mem::take(&mut self.entries));
         session.resume_windows();
@@ -160,8 +160,8 @@ impl Pass {
     fn send_renewals(mut self, session: &Arc<Session>) {
         self.renewals.retain(|it| it.is_in_use() && !it.is_overdue());
         let unanswered = self.renewals.extract_if(.., |it| !it.begin_renewal()).count();
-        if unanswered > 0 && !self.must_probe {
-            session.backend.probe();
+        if unanswered > 0 && !self.must_check_health {
+            session.backend.check_health();
         }
         if self.renewals.is_empty() {
             return;
@@ -170,9 +170,9 @@ impl Pass {
         let owner = session.clone();
         session.tasks.spawn(async move {
             let mut renewals = pin!(renew(owner.clone(), self.renewals));
-            if timeout(PROBE_DELAY, &mut renewals).await.is_err() {
-                if !self.must_probe {
-                    owner.backend.probe();
+            if timeout(HEALTH_CHECK_DELAY, &mut renewals).await.is_err() {
+                if !self.must_check_health {
+                    owner.backend.check_health();
                 }
                 renewals.await;
             }

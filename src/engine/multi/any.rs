@@ -1,4 +1,4 @@
-//! `lock_any`: probe a few random names, then queue for all of them.
+//! `lock_any`: try a few random names, then queue for all of them.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub async fn acquire_any(
     let mut candidates: Vec<_> = entries.iter().collect();
     fastrand::shuffle(&mut candidates);
     if can_wait() {
-        // Probing pays off while it is much cheaper than queueing for every name.
+        // Trying pays off while it is much cheaper than queueing for every name.
         candidates.truncate((entries.len() / 16).max(2));
     }
     for entry in candidates {

@@ -1,10 +1,10 @@
 //! The plan of `spawn_every` and `spawn_at`: run the latest time that has come, on one host.
 //!
-//! At each time, the hosts queue for the lock `<name>:runner`, which is called the *turn*. Its holder
+//! At each time, the hosts queue for the lock `<name>:runner`, which is called the *pacer*. Its holder
 //! reads the slot's record, and acquires the job's lock only if the time is still due. After a failed
-//! run, it keeps the turn for its pause. That paces the retries of all hosts, and leaves the job's
+//! run, it keeps the pacer for its pause. That paces the retries of all hosts, and leaves the job's
 //! lock free for its other users. Only the job's lock and the record exclude a second run, so losing
-//! the turn is harmless, and callers of `call_once` need not know of it.
+//! the pacer is harmless, and callers of `call_once` need not know of it.
 //!
 //! The fenced value `<name>:runner` reads `begun <Unix time in ms>`. It tells a host that starts that
 //! the schedule is in use, even if its first run has yet to succeed.
@@ -33,7 +33,7 @@ type Job = Box<dyn FnMut(Held, SystemTime) -> Run<()> + Send>;
 
 pub struct Scheduled {
     lock: Lock,
-    turns: Lock,
+    pacer: Lock,
     begun: Fenced,
     schedule: Schedule,
     /// The mutex only makes this type `Sync`.
@@ -41,8 +41,8 @@ pub struct Scheduled {
     /// Each time up to this one is `due`, or needs nothing more from this host.
     seen: SlotTime,
     due: Option<Due>,
-    /// From the start of a run until the end of its pause.
-    turn: Option<Guard>,
+    /// The hold of the pacer, from the start of a run until the end of its pause.
+    pacing: Option<Guard>,
 }
 
 /// The latest time, while this host does not know it to be completed.
@@ -77,13 +77,13 @@ impl Scheduled {
             ));
         }
 
-        let mut turns = lock.companion(companion.clone());
-        // Only the watchdog can end the turn of a job that blocks its thread. The limit leaves time for
+        let mut pacer = lock.companion(companion.clone());
+        // Only the watchdog can release the pacer of a job that blocks its thread. The limit leaves time for
         // the longest pause, and as much again for the requests around the run.
-        turns.options.max_hold = lock.options.max_hold.map(|it| it.saturating_add(2 * MAX_PAUSE));
+        pacer.options.max_hold = lock.options.max_hold.map(|it| it.saturating_add(2 * MAX_PAUSE));
         let scheduled = Self {
             lock: lock.clone().timeout(Duration::MAX),
-            turns,
+            pacer,
             begun: Fenced::new(lock.session().clone(), companion),
             schedule,
             job: Mutex::new(job),
@@ -92,7 +92,7 @@ impl Scheduled {
                 time,
                 is_before_start: true,
             }),
-            turn: None,
+            pacing: None,
         };
         task::spawn(lock, scheduled)
     }
@@ -108,7 +108,7 @@ impl Scheduled {
         Ok(self.due)
     }
 
-    /// Returns `None` if nothing is left to do for the latest time. The caller has the turn.
+    /// Returns `None` if nothing is left to do for the latest time. The caller holds the pacer.
     async fn acquire_if_due(&mut self, log: &JobLog) -> Result<Option<Guard>, Failure> {
         let Some(due) = self.advance()? else {
             return Ok(None);
@@ -149,7 +149,7 @@ impl Scheduled {
             time.map(SlotTime).ok_or_else(|| {
                 LockError::Refused(format!(
                     "the fenced value {} does not belong to a runner (choose another name)",
-                    quote(&self.turns.display_name())
+                    quote(&self.pacer.display_name())
                 ))
             })
         };
@@ -172,9 +172,9 @@ impl Plan for Scheduled {
                 self.schedule.wait_after(&mut self.seen, log).await;
                 continue;
             }
-            let turn = self.turns.clone().await?;
+            let pacing = self.pacer.clone().await?;
             if let Some(guard) = self.acquire_if_due(log).await? {
-                self.turn = Some(turn);
+                self.pacing = Some(pacing);
                 return Ok(guard);
             }
             self.due = None;
@@ -201,7 +201,7 @@ impl Plan for Scheduled {
     }
 
     async fn pause(&mut self, outcome: Outcome, log: &JobLog) {
-        let _turn = self.turn.take();
+        let _pacing = self.pacing.take();
         let pause = match (outcome, self.due) {
             (Outcome::Worked | Outcome::Idle, _) => return,
             // This doubles the pauses across all hosts, whenever each has joined, without a shared count.

@@ -106,16 +106,16 @@ impl Lock {
             if slot.check().await?.is_some() {
                 return Ok(None);
             }
-            let Some(Permission { guard, turn }) = slot.acquire_if_due().await? else {
+            let Some(Permission { guard, companion }) = slot.acquire_if_due().await? else {
                 return Ok(None);
             };
-            let in_turn = |held: Held| async move {
-                match turn {
-                    Some(turn) => turn.call(|_| slot.run(held, work)).await,
+            let run = |held: Held| async move {
+                match companion {
+                    Some(companion) => companion.call(|_| slot.run(held, work)).await,
                     None => slot.run(held, work).await,
                 }
             };
-            guard.call(in_turn).await.map(Some)
+            guard.call(run).await.map(Some)
         }
     }
 }

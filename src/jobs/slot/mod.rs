@@ -41,7 +41,7 @@ pub struct Slot {
 pub struct Permission {
     pub guard: Guard,
     /// Callers with the same owner share the lock, so they also need one that ignores owners.
-    pub turn: Option<Guard>,
+    pub companion: Option<Guard>,
 }
 
 impl Slot {
@@ -149,12 +149,12 @@ impl Slot {
         };
         let mut permission = Permission {
             guard: acquire(self.lock.clone()).await?,
-            turn: None,
+            companion: None,
         };
         let is_due = async {
             if Owner::current().is_some() {
                 let companion = self.lock.companion(self.record.name().to_owned());
-                permission.turn = Some(acquire(companion).await?);
+                permission.companion = Some(acquire(companion).await?);
             }
             let is_due = self.check_as_holder().await?.is_none();
             // The checks took time, in which `close` may have been called.
@@ -165,7 +165,7 @@ impl Slot {
             // The guards are dropped, because waiting for their releases would exceed the timeout.
             Err(error @ LockError::Unavailable(_)) => Err(error),
             result => {
-                drop(permission.turn);
+                drop(permission.companion);
                 // No work has run, so a loss does not matter.
                 let _ = permission.guard.unlock().await;
                 result.map(|_| None)

@@ -70,7 +70,7 @@ impl Lock {
         let max_waits = MAX_CONCURRENT_REQUESTS.checked_div(held.len()).map_or(0, |it| it.max(1));
         let waits = self.awaited_members().filter_map(|(entry, options)| {
             let awaited = Acquire::new(options).awaited_resource(entry)?;
-            // Whatever waits for the caller's hold also waits for the sibling whose turn it is.
+            // Whatever waits for the caller's hold also waits for the sibling that has entered it.
             let mut held = held.clone();
             held.retain(|_, name| *name != entry.name);
             (!held.is_empty()).then_some(Wait {

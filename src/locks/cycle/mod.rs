@@ -16,7 +16,7 @@
 //!
 //! A call's probe is one edge of the wait-for graph. It stays out of the queues, where it would count
 //! in the positions of a fair lock, and where older clients would take it for a lookup's and pass it on,
-//! even at a sibling's turn. As it is never passed on, a wait sends as many requests at the end of a
+//! even behind a sibling. As it is never passed on, a wait sends as many requests at the end of a
 //! long chain as at its start.
 //!
 //! Both kinds cost nothing until a wait is within a lock that something else waits for.

@@ -163,8 +163,8 @@ impl Backend for BatchingBackend {
         Ok(codec::decode_queue_idle_time(&lines.concat()))
     }
 
-    fn probe(&self) {
-        self.connection.probe();
+    fn check_health(&self) {
+        self.connection.check_health();
     }
 
     fn close(&self) {

@@ -27,7 +27,7 @@ pub struct Connection {
     round_trip: Duration,
     events: UnboundedSender<Event>,
     state: Mutex<State>,
-    probe_requested: Notify,
+    health_check_requested: Notify,
     connected: Notify,
 }
 
@@ -67,7 +67,7 @@ impl Connection {
                 last_reply_at: Instant::now(),
                 observed_round_trip: round_trip,
             }),
-            probe_requested: Notify::new(),
+            health_check_requested: Notify::new(),
             connected: Notify::new(),
         });
         connection.restore();
@@ -112,8 +112,8 @@ impl Connection {
         self.state().is_connected
     }
 
-    pub(super) fn probe(&self) {
-        self.probe_requested.notify_one();
+    pub(super) fn check_health(&self) {
+        self.health_check_requested.notify_one();
     }
 
     pub(super) async fn wait_until_connected(&self) -> Result<()> {
@@ -132,7 +132,7 @@ impl Connection {
         let (this, reply) = (self.clone(), self.send(command));
         async move {
             this.while_responsive(reply).await.unwrap_or_else(|| {
-                this.probe();
+                this.check_health();
                 Err(BackendError::transient("request timed out"))
             })
         }
@@ -175,14 +175,18 @@ impl Connection {
 
     async fn monitor_health(self: Arc<Self>) {
         loop {
-            let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
+            let _ = timeout(
+                HEALTH_CHECK_INTERVAL,
+                self.health_check_requested.notified(),
+            )
+            .await;
             let (sent_at, mut reply) = (Instant::now(), self.send(Command::HealthCheck));
             let mut ceiling = self.state().observed_round_trip;
             if self.while_responsive(&mut reply).await.is_none() {
                 self.set_connected(false);
                 let _ = reply.await;
                 self.set_connected(true);
-                self.probe();
+                self.check_health();
                 ceiling = RESPONSE_TIMEOUT;
             }
             self.state().observed_round_trip = sent_at.elapsed().min(ceiling);

@@ -83,7 +83,7 @@ impl Link {
         tokio::spawn(async move {
             loop {
                 sleep(15 * SECOND).await;
-                checked.probe();
+                checked.check_health();
             }
         });
         (link, BackendHandle { backend, events })
@@ -160,7 +160,7 @@ impl Backend for Link {
         true
     }
 
-    fn probe(&self) {
+    fn check_health(&self) {
         let mut state = self.state();
         if state.has_written && state.backend.accepts_requests() {
             let replication = self.ask(&state.primary);

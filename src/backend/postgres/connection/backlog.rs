@@ -67,12 +67,12 @@ impl Backlog {
     }
 
     /// Like [`Backlog::next_in_order`], with the exceptions for renewals and listings.
-    pub fn next_by_turns(&mut self) -> Option<Batch> {
+    pub fn next_alternating(&mut self) -> Option<Batch> {
         self.discard_obsolete();
         let others = self.oldest_batch(|job| !job.is_listing());
-        let is_listings_turn =
+        let is_listing_next =
             self.waiting.front()?.is_listing() && (!self.listing_went_last || others.is_empty());
-        let regular = if is_listings_turn { vec![0] } else { others };
+        let regular = if is_listing_next { vec![0] } else { others };
 
         let renewals = if !self.renewals_went_first && self.leaves_renewal_behind(&regular) {
             self.take(self.renewals())
@@ -81,7 +81,7 @@ impl Backlog {
         };
         self.renewals_went_first = renewals.is_some();
         renewals.or_else(|| {
-            self.listing_went_last = is_listings_turn;
+            self.listing_went_last = is_listing_next;
             self.take(regular)
         })
     }
@@ -168,7 +168,7 @@ mod tests {
         let number = |job: &QueuedCall| {
             job.params().find_map(|param| param.strip_prefix("b:")?.parse().ok()).unwrap()
         };
-        iter::from_fn(|| backlog.next_by_turns())
+        iter::from_fn(|| backlog.next_alternating())
             .map(|batch| batch.jobs().iter().map(number).collect())
             .collect()
     }

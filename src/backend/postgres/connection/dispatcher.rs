@@ -38,7 +38,7 @@ const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
 pub struct SessionHandle {
     pub info: SessionInfo,
     pub jobs: UnboundedSender<QueuedCall>,
-    pub probe_requested: Notify,
+    pub health_check_requested: Notify,
 }
 
 pub struct Dispatcher<'a> {
@@ -65,7 +65,7 @@ struct Sent {
 enum Statement {
     Requests,
     /// It commits nothing, so it is prompt even while the disk is slow.
-    Probe,
+    HealthCheck,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -110,14 +110,14 @@ impl<'a> Dispatcher<'a> {
                 Some(Sent { at, statement, to_repeat }) = self.in_flight.next() => {
                     self.backlog.put_back(to_repeat);
                     policy.observe_round_trip(at.elapsed());
-                    self.is_suspect &= statement == Statement::Probe || at.elapsed() >= SUSPECT_AFTER;
+                    self.is_suspect &= statement == Statement::HealthCheck || at.elapsed() >= SUSPECT_AFTER;
                     self.waiting_since = Instant::now();
                 }
                 () = executor.became_read_only.notified() => {
                     return BackendError::transient("the server has become read-only");
                 }
                 () = self.backlog.fill(), if pending < depth => self.send_backlog(),
-                () = self.session.probe_requested.notified(), if pending == 0 => self.send_probe(),
+                () = self.session.health_check_requested.notified(), if pending == 0 => self.send_health_check(),
                 () = sleep_until(self.waiting_since + limit), if pending > 0 => {
                     if limit == response_timeout {
                         return BackendError::transient("request timed out");
@@ -134,7 +134,7 @@ impl<'a> Dispatcher<'a> {
             while let Some(batch) = self.backlog.next_in_order() {
                 self.send_batch(batch);
             }
-        } else if let Some(batch) = self.backlog.next_by_turns() {
+        } else if let Some(batch) = self.backlog.next_alternating() {
             self.send_batch(batch);
         }
     }
@@ -144,9 +144,9 @@ impl<'a> Dispatcher<'a> {
         self.send(Statement::Requests, reply);
     }
 
-    fn send_probe(&mut self) {
+    fn send_health_check(&mut self) {
         let executor = self.executor;
-        self.send(Statement::Probe, async move {
+        self.send(Statement::HealthCheck, async move {
             // Even an error shows that the server responds.
             let _ = executor.script(&on_primary("SELECT 1")).await;
             Vec::new()

@@ -112,9 +112,9 @@ impl Connection {
     }
 
     /// Triggers a health check.
-    pub fn probe(&self) {
+    pub fn check_health(&self) {
         if let Ok(session) = &*self.state.borrow() {
-            session.probe_requested.notify_one();
+            session.health_check_requested.notify_one();
         }
     }
 
@@ -162,7 +162,7 @@ impl Supervisor {
             let handle = Arc::new(SessionHandle {
                 info,
                 jobs,
-                probe_requested: Notify::new(),
+                health_check_requested: Notify::new(),
             });
             let _ = self.state.send_replace(Ok(handle.clone()));
             events.send(Event::Reconnected);

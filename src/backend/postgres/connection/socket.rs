@@ -87,7 +87,7 @@ impl Socket {
         };
         match stalled.admission(address) {
             Admission::Allowed => {}
-            Admission::IfResponsive => probe(address).await.map_err(failed)?,
+            Admission::IfResponsive => await_response(address).await.map_err(failed)?,
             Admission::Denied => {
                 return Err(BackendError::transient(
                     "earlier connections are still stalled on the server",
@@ -130,7 +130,7 @@ async fn open(address: &Peer) -> io::Result<Box<dyn Stream>> {
 }
 
 /// Waits for the reply to a TLS request, which the server sends without starting a session.
-async fn probe(address: &Peer) -> io::Result<()> {
+async fn await_response(address: &Peer) -> io::Result<()> {
     let mut stream = open(address).await?;
     stream.write_all(&TLS_REQUEST).await?;
     stream.read_u8().await.map(drop)

@@ -184,7 +184,7 @@ impl Executor {
         let error = classify_caught(text);
         if *error.cause() == Cause::ReadOnly {
             // The health check finds the server demoted, and reconnects.
-            self.router.probe();
+            self.router.check_health();
         }
         self.router.on_error(error)
     }

@@ -109,7 +109,7 @@ pub struct Connection {
     address: Address,
     state: watch::Receiver<State>,
     generation: Arc<AtomicU64>,
-    probe_requested: Arc<Notify>,
+    health_check_requested: Arc<Notify>,
     has_refused_slot: Arc<AtomicBool>,
     history: Arc<ConnectionHistory>,
     lineage: Arc<Mutex<Lineage>>,
@@ -159,7 +159,7 @@ impl Connection {
             None => (channel, Loading::IfMissing),
         };
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
-        let probe_requested = Arc::new(Notify::new());
+        let health_check_requested = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
         let has_refused_slot = Arc::<AtomicBool>::default();
         let history = Arc::new(match channel {
@@ -176,14 +176,14 @@ impl Connection {
             listener,
             state: sender,
             generation: generation.clone(),
-            probe_requested: probe_requested.clone(),
+            health_check_requested: health_check_requested.clone(),
         };
         let close_signal = config.close_signal.clone();
         Self {
             address: config.address.clone(),
             state,
             generation,
-            probe_requested,
+            health_check_requested,
             has_refused_slot,
             history,
             lineage: supervisor.lineage.clone(),
@@ -228,7 +228,7 @@ impl Connection {
             self.confirm_replication(&socket, command, reply).boxed().await
         });
         let result = raw.while_responsive(request).await.unwrap_or_else(|| {
-            self.probe();
+            self.check_health();
             Err(BackendError::transient("request timed out"))
         });
         let result = result.map_err(|error| error.at(&raw.address));
@@ -315,8 +315,8 @@ impl Connection {
     }
 
     /// Triggers a health check.
-    pub fn probe(&self) {
-        self.probe_requested.notify_one();
+    pub fn check_health(&self) {
+        self.health_check_requested.notify_one();
     }
 
     pub fn is_connected(&self) -> bool {

@@ -29,7 +29,7 @@ use crate::backend::redis::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
 
-/// How often the server's role is checked, unless a probe comes first.
+/// How often the server's role is checked, unless a check is requested sooner.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// How often to retry a subscription that a full server has refused.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) struct Supervisor {
     pub listener: Listener,
     pub state: watch::Sender<State>,
     pub generation: Arc<AtomicU64>,
-    pub probe_requested: Arc<Notify>,
+    pub health_check_requested: Arc<Notify>,
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
     pub lineage: Arc<Mutex<Lineage>>,
@@ -225,7 +225,11 @@ impl Supervisor {
         let initial_round_trip = raw.round_trip_time();
         config.policy.observe_round_trip(initial_round_trip);
         loop {
-            let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
+            let _ = timeout(
+                HEALTH_CHECK_INTERVAL,
+                self.health_check_requested.notified(),
+            )
+            .await;
             let sent_at = Instant::now();
             let mut request = pin!(check.run());
             let Some(health) = raw.while_responsive(request.as_mut()).await else {
@@ -250,7 +254,7 @@ impl Supervisor {
                     return timed_out;
                 }
                 self.publish_socket(socket);
-                self.probe_requested.notify_one();
+                self.health_check_requested.notify_one();
                 continue;
             };
             config.policy.observe_round_trip(sent_at.elapsed());

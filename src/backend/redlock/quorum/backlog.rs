@@ -1,7 +1,7 @@
 //! The releases that one member has missed, although a majority has executed them.
 //!
 //! They are sent while the member is connected. If it fails them all the same, as a server does that
-//! is loading or busy, one at a time probes it, and the others follow once that has succeeded.
+//! is loading or busy, one at a time is sent as a trial, and the others follow once that has succeeded.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
@@ -16,7 +16,7 @@ use crate::sync::MutexExt;
 
 /// Bounds the memory used for a server that never comes back.
 const MAX_BACKLOG: usize = 10_000;
-/// The pause before a probe doubles between these.
+/// The pause before a trial doubles between these.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failing_member_is_probed_with_one_release() {
+    async fn failing_member_is_tried_with_one_release() {
         let (server, closer) = (Arc::<Server>::default(), Closer::default());
         server.is_loading.store(true, Relaxed);
         let _events = miss(&server, &closer, 100);

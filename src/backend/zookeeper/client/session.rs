@@ -143,12 +143,12 @@ impl Client {
     /// Raises this connection's request limit to `size` if the server accepts that much, and
     /// returns whether it does.
     ///
-    /// A server reveals its limit only by disconnecting, so the probe has a session of its own. It
+    /// A server reveals its limit only by disconnecting, so the test has a session of its own. It
     /// is a ping with padding that the server ignores.
     pub async fn try_raise_limit(&self, settings: &Settings, size: usize) -> Result<bool> {
-        let mut probe = Connector::new(settings.clone());
-        let mut socket = Socket::new(probe.settings.dialer.dial(&self.member, None).await?);
-        probe.open_session(&mut socket).await?.ok_or(Error::SessionExpired)?;
+        let mut connector = Connector::new(settings.clone());
+        let mut socket = Socket::new(connector.settings.dialer.dial(&self.member, None).await?);
+        connector.open_session(&mut socket).await?.ok_or(Error::SessionExpired)?;
         Connector::authenticate(&mut socket, settings.login().await?.as_deref()).await?;
         let padding = Encoder::zeroes(size - REQUEST_HEADER_BYTES);
         let ping = Encoder::default().request(PING_XID, OpCode::Ping, &padding);

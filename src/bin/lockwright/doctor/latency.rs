@@ -6,7 +6,7 @@ use lockwright::cli_support::backend_name;
 use tokio::time::Instant;
 
 use super::finding::Finding;
-use super::probe::{Probe, Result, with_timeout};
+use super::self_test::{Result, SelfTest, with_timeout};
 
 const MIN_SAMPLES: usize = 3;
 const MAX_SAMPLES: usize = 21;
@@ -30,13 +30,13 @@ enum Notifications {
     UnlessPooled,
 }
 
-pub async fn check(probe: Probe<'_>) -> Finding {
+pub async fn check(test: SelfTest<'_>) -> Finding {
     let started = Instant::now();
     let mut samples = Vec::new();
     while samples.len() < MIN_SAMPLES
         || (samples.len() < MAX_SAMPLES && started.elapsed() < SAMPLING_TIME)
     {
-        match with_timeout(measure(&probe)).await {
+        match with_timeout(measure(&test)).await {
             Ok(sample) => samples.push(sample),
             Err(error) => return Finding::fail(format!("latency: {error}")),
         }
@@ -50,7 +50,7 @@ pub async fn check(probe: Probe<'_>) -> Finding {
         uncontended: median(|sample| sample.uncontended),
         handoff: median(|sample| sample.handoff),
     };
-    let notifications = if backend_name(probe.holder).starts_with("PostgreSQL") {
+    let notifications = if backend_name(test.holder).starts_with("PostgreSQL") {
         Notifications::UnlessPooled
     } else {
         Notifications::Always
@@ -58,16 +58,16 @@ pub async fn check(probe: Probe<'_>) -> Finding {
     rate(&latency, notifications)
 }
 
-async fn measure(probe: &Probe<'_>) -> Result<Latency> {
+async fn measure(test: &SelfTest<'_>) -> Result<Latency> {
     let started = Instant::now();
-    probe.holder.inspect(&probe.name).await?;
+    test.holder.inspect(&test.name).await?;
     let round_trip = started.elapsed();
 
     let started = Instant::now();
-    probe.holder.lock(&probe.name).await?.unlock().await?;
+    test.holder.lock(&test.name).await?.unlock().await?;
     let uncontended = started.elapsed();
 
-    let handoff = probe.handoff().await?;
+    let handoff = test.handoff().await?;
     Ok(Latency {
         round_trip,
         uncontended,

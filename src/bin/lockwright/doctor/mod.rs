@@ -9,12 +9,12 @@ use lockwright::{Client, cli_support};
 use crate::exit::{self, Result};
 use crate::output::{self, Format};
 use finding::Finding;
-use probe::Probe;
+use self_test::SelfTest;
 
 mod finding;
 mod latency;
 mod operations;
-mod probe;
+mod self_test;
 mod server;
 mod slots;
 
@@ -25,7 +25,7 @@ pub async fn execute(url: &str, warnings: Vec<String>, format: Format) -> Result
 
     let mut findings = operations::check(&holder, &other).await;
     if findings.iter().all(|finding| finding.ok) {
-        findings.push(latency::check(Probe::new(&holder, &other)).await);
+        findings.push(latency::check(SelfTest::new(&holder, &other)).await);
     }
     findings.extend(server::check(&holder).await);
     match cli_support::diagnose(&holder).await {

@@ -8,35 +8,35 @@ use lockwright::cli_support::{self, Feature, supports};
 use lockwright::{Client, LockError, Owner};
 
 use super::finding::Finding;
-use super::probe::{NAME_PREFIX, Probe, ProbeError, Result, ensure, with_timeout};
+use super::self_test::{NAME_PREFIX, Result, SelfTest, SelfTestError, ensure, with_timeout};
 
 /// How long a kept or detached hold remains if `doctor` is interrupted.
 const KEEP: Duration = Duration::from_secs(30);
 
 pub async fn check(holder: &Client, other: &Client) -> Vec<Finding> {
-    let probe = || Probe::new(holder, other);
+    let test = || SelfTest::new(holder, other);
     let mut checks = vec![
-        ("lock", exclusive(probe()).boxed_local()),
-        ("renew", renew(probe()).boxed_local()),
-        ("handoff", handoff(probe()).boxed_local()),
-        ("fair queue", leave_queue(probe()).boxed_local()),
-        ("read/write", read_write(probe()).boxed_local()),
-        ("multi-lock", multi_lock(probe()).boxed_local()),
-        ("force release", force_release(probe()).boxed_local()),
+        ("lock", exclusive(test()).boxed_local()),
+        ("renew", renew(test()).boxed_local()),
+        ("handoff", handoff(test()).boxed_local()),
+        ("fair queue", leave_queue(test()).boxed_local()),
+        ("read/write", read_write(test()).boxed_local()),
+        ("multi-lock", multi_lock(test()).boxed_local()),
+        ("force release", force_release(test()).boxed_local()),
     ];
     for (feature, name, check) in [
         (
             Feature::RemoteReentry,
             "re-enter",
-            reenter(probe()).boxed_local(),
+            reenter(test()).boxed_local(),
         ),
         (
             Feature::CountingSemaphores,
             "semaphore",
-            semaphore(probe()).boxed_local(),
+            semaphore(test()).boxed_local(),
         ),
-        (Feature::KeptHolds, "keep", keep(probe()).boxed_local()),
-        (Feature::Transfer, "detach", detach(probe()).boxed_local()),
+        (Feature::KeptHolds, "keep", keep(test()).boxed_local()),
+        (Feature::Transfer, "detach", detach(test()).boxed_local()),
         (
             Feature::FencedValues,
             "fenced value",
@@ -66,9 +66,9 @@ pub async fn check(holder: &Client, other: &Client) -> Vec<Finding> {
     for (error, names) in names_by_error {
         findings.push(Finding::fail(format!("{}: {error}", names.join(", "))));
     }
-    findings.push(match with_timeout(list(probe())).await {
+    findings.push(match with_timeout(list(test())).await {
         Ok(()) => Finding::pass("listing: locks can be found by pattern"),
-        Err(ProbeError::TimedOut(_)) => {
+        Err(SelfTestError::TimedOut(_)) => {
             Finding::warn("listing: timed out (a database with fewer keys is faster to scan)")
         }
         Err(error) => Finding::fail(format!("listing: {error}")),
@@ -76,42 +76,42 @@ pub async fn check(holder: &Client, other: &Client) -> Vec<Finding> {
     findings
 }
 
-async fn exclusive(probe: Probe<'_>) -> Result {
-    let guard = probe.holder.lock(&probe.name).await?;
-    let second = probe.other.lock(&probe.name).try_lock().await?;
+async fn exclusive(test: SelfTest<'_>) -> Result {
+    let guard = test.holder.lock(&test.name).await?;
+    let second = test.other.lock(&test.name).try_lock().await?;
     ensure(second.is_none(), "two clients acquired the same lock")?;
     guard.unlock().await?;
-    Ok(probe.other.lock(&probe.name).await?.unlock().await?)
+    Ok(test.other.lock(&test.name).await?.unlock().await?)
 }
 
-async fn renew(probe: Probe<'_>) -> Result {
-    let guard = probe.holder.lock(&probe.name).await?;
-    cli_support::renew(probe.holder, &guard).await?;
+async fn renew(test: SelfTest<'_>) -> Result {
+    let guard = test.holder.lock(&test.name).await?;
+    cli_support::renew(test.holder, &guard).await?;
     Ok(guard.unlock().await?)
 }
 
-async fn handoff(probe: Probe<'_>) -> Result {
-    probe.handoff().await.map(drop)
+async fn handoff(test: SelfTest<'_>) -> Result {
+    test.handoff().await.map(drop)
 }
 
-async fn leave_queue(probe: Probe<'_>) -> Result {
-    let guard = probe.holder.fair_lock(&probe.name).await?;
+async fn leave_queue(test: SelfTest<'_>) -> Result {
+    let guard = test.holder.fair_lock(&test.name).await?;
     // Only a waiter behind another one looks up its position.
-    let waiters = [(); 2].map(|()| Box::pin(probe.other.fair_lock(&probe.name).lock()));
+    let waiters = [(); 2].map(|()| Box::pin(test.other.fair_lock(&test.name).lock()));
     tokio::select! {
         (second, ..) = select_all(waiters) => {
             drop(second?);
-            return Err(ProbeError::WrongResult("two clients acquired the same lock"));
+            return Err(SelfTestError::WrongResult("two clients acquired the same lock"));
         }
-        queued = probe.until(|lock| lock.waiters.len() == 2) => queued?,
+        queued = test.until(|lock| lock.waiters.len() == 2) => queued?,
     };
-    probe.until(|lock| lock.waiters.is_empty()).await?;
+    test.until(|lock| lock.waiters.is_empty()).await?;
     Ok(guard.unlock().await?)
 }
 
-async fn read_write(probe: Probe<'_>) -> Result {
-    let reader = probe.holder.rw_lock(&probe.name).read().await?;
-    let lock = probe.other.rw_lock(&probe.name);
+async fn read_write(test: SelfTest<'_>) -> Result {
+    let reader = test.holder.rw_lock(&test.name).read().await?;
+    let lock = test.other.rw_lock(&test.name);
     lock.read().await?.unlock().await?;
     let writer = lock.write().try_lock().await?;
     ensure(writer.is_none(), "a reader did not exclude a writer")?;
@@ -119,51 +119,51 @@ async fn read_write(probe: Probe<'_>) -> Result {
     Ok(lock.write().await?.unlock().await?)
 }
 
-async fn multi_lock(probe: Probe<'_>) -> Result {
-    let names = [1, 2].map(|index| format!("{}-{index}", probe.name));
-    Ok(probe.holder.lock_all(names).await?.unlock().await?)
+async fn multi_lock(test: SelfTest<'_>) -> Result {
+    let names = [1, 2].map(|index| format!("{}-{index}", test.name));
+    Ok(test.holder.lock_all(names).await?.unlock().await?)
 }
 
-async fn force_release(probe: Probe<'_>) -> Result {
-    let _revoked = probe.holder.lock(&probe.name).await?;
-    take_over(&probe).await
+async fn force_release(test: SelfTest<'_>) -> Result {
+    let _revoked = test.holder.lock(&test.name).await?;
+    take_over(&test).await
 }
 
 /// Revokes the current hold, and proves that by acquiring the lock.
-async fn take_over(probe: &Probe<'_>) -> Result {
-    let seen = probe.until(|lock| !lock.holders.is_empty()).await?;
-    probe.other.force_release(&seen).await?;
-    Ok(probe.other.lock(&probe.name).await?.unlock().await?)
+async fn take_over(test: &SelfTest<'_>) -> Result {
+    let seen = test.until(|lock| !lock.holders.is_empty()).await?;
+    test.other.force_release(&seen).await?;
+    Ok(test.other.lock(&test.name).await?.unlock().await?)
 }
 
-async fn reenter(probe: Probe<'_>) -> Result {
+async fn reenter(test: SelfTest<'_>) -> Result {
     let nested = async {
-        let outer = probe.holder.lock(&probe.name).await?;
-        probe.other.lock(&probe.name).await?.unlock().await?;
+        let outer = test.holder.lock(&test.name).await?;
+        test.other.lock(&test.name).await?.unlock().await?;
         Ok(outer.unlock().await?)
     };
     Owner::new().scope(nested).await
 }
 
-async fn semaphore(probe: Probe<'_>) -> Result {
-    let first = probe.holder.semaphore(&probe.name, 2).await?;
-    let semaphore = probe.other.semaphore(&probe.name, 2);
+async fn semaphore(test: SelfTest<'_>) -> Result {
+    let first = test.holder.semaphore(&test.name, 2).await?;
+    let semaphore = test.other.semaphore(&test.name, 2);
     semaphore.lock().await?.unlock().await?;
-    if supports(probe.other, Feature::Resize) {
+    if supports(test.other, Feature::Resize) {
         // The backend remembers a resize, so all runs share one name.
-        probe.other.semaphore(NAME_PREFIX, 2).resize(2).await?;
+        test.other.semaphore(NAME_PREFIX, 2).resize(2).await?;
     }
     Ok(first.unlock().await?)
 }
 
-async fn keep(probe: Probe<'_>) -> Result {
-    probe.holder.lock(&probe.name).await?.keep_for(KEEP).await?;
-    take_over(&probe).await
+async fn keep(test: SelfTest<'_>) -> Result {
+    test.holder.lock(&test.name).await?.keep_for(KEEP).await?;
+    take_over(&test).await
 }
 
-async fn detach(probe: Probe<'_>) -> Result {
-    let handle = probe.holder.lock(&probe.name).await?.detach(KEEP).await?;
-    Ok(probe.other.resume(&handle).await?.unlock().await?)
+async fn detach(test: SelfTest<'_>) -> Result {
+    let handle = test.holder.lock(&test.name).await?.detach(KEEP).await?;
+    Ok(test.other.resume(&handle).await?.unlock().await?)
 }
 
 /// A fenced value's token is stored forever, so all runs share one name and one token.
@@ -174,7 +174,7 @@ async fn fenced(client: &Client) -> Result {
     match value.set(TOKEN - 1, "stale").await {
         Err(LockError::Lost) => {}
         Err(error) => return Err(error.into()),
-        Ok(()) => return Err(ProbeError::WrongResult("a stale token was accepted")),
+        Ok(()) => return Err(SelfTestError::WrongResult("a stale token was accepted")),
     }
     value.get().await?;
     if supports(client, Feature::FencedDelete) {
@@ -183,9 +183,9 @@ async fn fenced(client: &Client) -> Result {
     Ok(())
 }
 
-async fn list(probe: Probe<'_>) -> Result {
-    let guard = probe.holder.lock(&probe.name).await?;
-    let locks = probe.holder.inspect(&format!("{}*", probe.name)).await?;
+async fn list(test: SelfTest<'_>) -> Result {
+    let guard = test.holder.lock(&test.name).await?;
+    let locks = test.holder.inspect(&format!("{}*", test.name)).await?;
     ensure(!locks.is_empty(), "a held lock was not listed")?;
     Ok(guard.unlock().await?)
 }

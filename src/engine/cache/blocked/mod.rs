@@ -258,18 +258,19 @@ async fn list(session: &Session, lock: &str, scope: Scope) -> Option<Listing> {
 /// Only a grant proves that a lock is free: a listing can omit one whose cluster slot is migrating.
 async fn has_ended(session: &Arc<Session>, volume: &str) -> bool {
     let lease = session.config.lease;
-    let probe = session.registry.register(&TicketTags::default(), |id| {
+    let attempt = session.registry.register(&TicketTags::default(), |id| {
         Request::new(volume.into(), id, Kind::Read, 1, lease)
     });
-    let submit = |backend: Arc<dyn Backend>| backend.submit(Operation::TryAcquire, &probe.request);
+    let submit =
+        |backend: Arc<dyn Backend>| backend.submit(Operation::TryAcquire, &attempt.request);
     let reply = match session.send(session.link.locate_caller(), submit) {
         Ok(reply) => reply.await.ok(),
         Err(_) => None,
     };
     if reply == Some(Reply::Busy) {
-        session.registry.unregister(&probe);
+        session.registry.unregister(&attempt);
     } else {
-        release(session, &probe);
+        release(session, &attempt);
     }
     matches!(reply, Some(Reply::Granted(_)))
 }

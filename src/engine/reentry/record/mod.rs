@@ -15,11 +15,11 @@
 //! An ended holder is final. A waiter is not a guard, and keeps nothing alive. After each
 //! transition, the caller runs [`advance`](Record::advance) and carries out its [`Effects`].
 
+mod blockers;
 mod gates;
 mod id_map;
 mod levels;
 mod loans;
-mod turns;
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -28,12 +28,12 @@ use std::task::Waker;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+pub use blockers::Blockers;
 use gates::{Gates, Place};
 use id_map::IdMap;
 pub use levels::LevelId;
 use levels::Levels;
 pub use loans::Recall;
-pub use turns::SiblingTurn;
 
 use super::runner::Runner;
 use crate::owner::Owner;

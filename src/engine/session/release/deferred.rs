@@ -76,7 +76,7 @@ pub fn defer(session: &Arc<Session>, ticket: &Arc<Ticket>) {
         return send_now(session, lock);
     }
     let (owner, name) = (session.clone(), lock.clone());
-    let job = Job::new(1, |admission| send_in_turn(owner, name, admission));
+    let job = Job::new(1, |admission| send_once_admitted(owner, name, admission));
     session.in_background(lock, priority, job);
 }
 
@@ -98,7 +98,11 @@ pub fn take_all(session: &Session) -> Vec<Arc<Ticket>> {
         .collect()
 }
 
-async fn send_in_turn(session: Arc<Session>, lock: Arc<str>, mut result: Result<()>) -> Result<()> {
+async fn send_once_admitted(
+    session: Arc<Session>,
+    lock: Arc<str>,
+    mut result: Result<()>,
+) -> Result<()> {
     let Some(ticket) = session.releases.deferred.take(&lock) else {
         return Ok(());
     };

@@ -2,7 +2,7 @@
 //!
 //! Each release backs off, because thousands that were repeated at the usual interval would keep a
 //! worker so busy that it hardly polled for I/O. To notice the end of an outage all the same, the
-//! release at the front is sent early every [`RETRY_DELAY`], as the *probe*. If that succeeds, all
+//! release at the front is sent early every [`RETRY_DELAY`], as the *trial*. If that succeeds, all
 //! are due. No release waits for the reply from another shard, which may hang. Those of caches wait for
 //! their shard's window.
 
@@ -20,7 +20,7 @@ use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::ticket::Ticket;
 use crate::protocol::{BackendError, MAX_LEASE, Operation, Reply, Result};
 
-/// The longest pause of a release that others may be waiting for, if no probe succeeds.
+/// The longest pause of a release that others may be waiting for, if no trial succeeds.
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The way into the queue. Its task starts with the first failure.
@@ -35,7 +35,7 @@ struct Retry {
     first_failed_at: Instant,
     due_at: Instant,
     max_backoff: Duration,
-    /// A refusal usually lasts until an operator acts, so such a release makes no probe.
+    /// A refusal usually lasts until an operator acts, so such a release makes no trial.
     is_refused: bool,
     needs_warning: bool,
     /// The session of an entry, until the first retry. The request may have failed because the runtime
@@ -47,7 +47,7 @@ struct Retry {
 
 struct Outcome {
     retry: Retry,
-    is_probe: bool,
+    is_trial: bool,
     reply: Result<Reply>,
 }
 
@@ -115,24 +115,24 @@ impl Retry {
         Some(self)
     }
 
-    async fn send(mut self, session: Arc<Session>, is_probe: bool) -> Outcome {
+    async fn send(mut self, session: Arc<Session>, is_trial: bool) -> Outcome {
         let ticket = &self.ticket;
         if let Some(session) = self.registered_in.take() {
             session.registry.unregister(ticket);
         }
         let can_wait = (ticket.is_volume() && !ticket.was_used())
             || (ticket.volume().is_some() && ticket.wanted_for().is_none());
-        let reply = if can_wait && !is_probe {
+        let reply = if can_wait && !is_trial {
             release_in_window(&session, ticket, priority_of(&session, ticket)).await
         } else {
-            // Probes overlap during an outage, and would keep the session alive.
+            // Trials overlap during an outage, and would keep the session alive.
             let backend = session.backend.clone();
             drop(session);
             backend.call(Operation::Release, &ticket.request).await
         };
         Outcome {
             retry: self,
-            is_probe,
+            is_trial,
             reply,
         }
     }
@@ -177,9 +177,9 @@ fn settle(session: &Session, outcome: Outcome, queue: &mut Vec<Retry>) {
         return;
     }
     on_answered(session, &outcome.retry.ticket);
-    // Only the probe is a fair sample. If any success counted, a few releases for an unsteady shard
+    // Only the trial is a fair sample. If any success counted, a few releases for an unsteady shard
     // would repeat all those for a dead one each time.
-    if outcome.is_probe {
+    if outcome.is_trial {
         let now = Instant::now();
         queue.iter_mut().for_each(|retry| retry.due_at = now);
     }

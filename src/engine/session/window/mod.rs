@@ -79,7 +79,7 @@ struct State {
     limit: Limit,
     backlogs: [Backlog<Job>; PRIORITIES],
     /// The index of the backlog that was served last, other than that of releases.
-    turn: usize,
+    last_served: usize,
     is_release_due: bool,
     replied_at: Option<Instant>,
     /// The latest success while other requests were waiting.
@@ -177,7 +177,7 @@ impl Session {
             state: Mutex::new(State {
                 limit: Limit::new(self.config.min_cache_window, Instant::now()),
                 backlogs: Default::default(),
-                turn: 0,
+                last_served: 0,
                 is_release_due: true,
                 replied_at: None,
                 backlog_served_at: None,
@@ -275,7 +275,7 @@ impl State {
         let index = self.next_backlog(now)?;
         self.is_release_due = index != RELEASES;
         if self.is_release_due {
-            self.turn = index;
+            self.last_served = index;
         }
         let job = self.backlogs[index].pop(self.limit.latest_round_trip(), now)?;
         let sent = self.limit.on_send(job.requests, now);
@@ -295,7 +295,7 @@ impl State {
             Priority::Immediate
         };
         (1..=RELEASES)
-            .map(|step| (self.turn + step) % RELEASES)
+            .map(|step| (self.last_served + step) % RELEASES)
             .find(|&it| it <= lowest as usize && !self.backlogs[it].is_empty())
             .or((releases > 0 && self.limit.has_spare_room(now)).then_some(RELEASES))
     }

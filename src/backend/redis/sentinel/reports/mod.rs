@@ -239,10 +239,10 @@ impl Reports {
         if self.must_move {
             return self.primary.as_ref();
         }
-        self.majority().or_else(|| self.next_in_turn())
+        self.majority().or_else(|| self.next_in_rotation())
     }
 
-    fn next_in_turn(&self) -> Option<&View> {
+    fn next_in_rotation(&self) -> Option<&View> {
         let credible = || {
             let reports = self.sentinels.iter().filter(|it| it.standing != Standing::Stray);
             let views = reports.filter_map(Report::current);
@@ -251,9 +251,9 @@ impl Reports {
         let is_latest =
             |view: &&View| !credible().chain(&self.primary).any(|it| view.is_superseded_by(it));
         let primary = self.primary.as_ref().map(|it| &it.address);
-        let has_had_turn = |view: &View| Some(&view.address) <= primary;
+        let was_tried = |view: &View| Some(&view.address) <= primary;
         let views = credible().filter(is_latest);
-        views.min_by_key(|it| (has_had_turn(it), &it.address, Reverse(it.epoch)))
+        views.min_by_key(|it| (was_tried(it), &it.address, Reverse(it.epoch)))
     }
 
     /// Makes the [candidate](Self::candidate) the primary.

@@ -5,15 +5,15 @@ use super::{Decision, Entrant, GuardId, Mode, Record, SiblingPlace};
 
 /// The guards below a gate that keep a sibling waiting there.
 #[derive(Clone, Copy, Hash)]
-pub struct SiblingTurn {
+pub struct Blockers {
     gate: LevelId,
     /// Weaker guards are not in the way.
     weakest: Mode,
 }
 
 impl Record {
-    /// Returns the turn that `entrant` has to wait for, if any.
-    pub fn awaited_turn(&self, entrant: Entrant) -> Option<SiblingTurn> {
+    /// Returns the guards that `entrant` has to wait for, if any.
+    pub fn blockers_of(&self, entrant: Entrant) -> Option<Blockers> {
         let Decision::Wait(gate) = self.decide(entrant, &SiblingPlace::default()) else {
             return None;
         };
@@ -22,19 +22,19 @@ impl Record {
             Mode::Read if self.levels.has_writer_below(gate) => Mode::Write,
             Mode::Read | Mode::Write => Mode::Read,
         };
-        Some(SiblingTurn { gate, weakest })
+        Some(Blockers { gate, weakest })
     }
 
-    /// Returns the turns that cannot end before `guard` does, at the gates that have waiters.
+    /// Returns each set of blockers that includes `guard`, at the gates that have waiters.
     ///
     /// Such a gate writes or has a writer below it, so every later level descends from it.
-    pub fn turns_taken_by(&self, guard: GuardId) -> Vec<SiblingTurn> {
+    pub fn blockers_including(&self, guard: GuardId) -> Vec<Blockers> {
         let Some(guard) = self.guards.get(guard) else {
             return Vec::new();
         };
         let gates = self.gates.with_waiters().take_while(|gate| *gate < guard.level);
         let modes = [Mode::Read, Mode::Write].into_iter().filter(|mode| *mode <= guard.mode);
-        let turns = |gate| modes.clone().map(move |weakest| SiblingTurn { gate, weakest });
-        gates.flat_map(turns).collect()
+        let blockers = |gate| modes.clone().map(move |weakest| Blockers { gate, weakest });
+        gates.flat_map(blockers).collect()
     }
 }

@@ -12,10 +12,10 @@ pub const NAME_PREFIX: &str = "lockwright-doctor";
 const TIMEOUT: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-pub type Result<T = ()> = std::result::Result<T, ProbeError>;
+pub type Result<T = ()> = std::result::Result<T, SelfTestError>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ProbeError {
+pub enum SelfTestError {
     #[error(transparent)]
     Backend(#[from] LockError),
     #[error(transparent)]
@@ -27,21 +27,21 @@ pub enum ProbeError {
 }
 
 pub fn ensure(condition: bool, problem: &'static str) -> Result {
-    condition.then_some(()).ok_or(ProbeError::WrongResult(problem))
+    condition.then_some(()).ok_or(SelfTestError::WrongResult(problem))
 }
 
 pub async fn with_timeout<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(TIMEOUT, step).await?
 }
 
-pub struct Probe<'a> {
+pub struct SelfTest<'a> {
     pub holder: &'a Client,
     pub other: &'a Client,
     /// Unique, so that neither a failed check nor a concurrent `doctor` affects this one.
     pub name: String,
 }
 
-impl<'a> Probe<'a> {
+impl<'a> SelfTest<'a> {
     pub fn new(holder: &'a Client, other: &'a Client) -> Self {
         let name = format!("{NAME_PREFIX}-{:016x}", fastrand::u64(..));
         Self {
