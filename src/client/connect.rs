@@ -227,6 +227,7 @@ impl Connect {
     ///
     /// Its verifier and certificate resolver run in tasks of the client, without your task-local values.
     #[cfg(feature = "any-tls")]
+    #[cfg_attr(docsrs, doc(cfg(any(feature = "tls", feature = "tls-aws-lc-rs"))))]
     pub fn tls_config(
         mut self,
         config: impl Into<Arc<tokio_rustls::rustls::ClientConfig>>,
