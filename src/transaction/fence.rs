@@ -80,12 +80,30 @@ impl Fence {
         format!("CREATE TABLE {table} (name TEXT PRIMARY KEY, token BIGINT NOT NULL)")
     }
 
-    /// Sets the timeouts, and locks the rows. Returns [`Raised`] once for each row that has no later
-    /// token.
+    /// Returns the table's name with its schema, if the session's default `search_path` has it. That
+    /// path stays in force until the transaction ends.
+    pub fn find_on_default_path(&self) -> Statement {
+        Binding::Literals.statement(format!(
+            "SELECT identity AS value FROM (SELECT reset_val FROM pg_settings WHERE name = 'search_path' OFFSET 0) path, \
+             pg_identify_object('pg_class'::regclass, \
+             to_regclass(CASE WHEN set_config('search_path', reset_val, true) IS NOT NULL THEN {} END), 0) \
+             WHERE identity IS NOT NULL",
+            self.table.to_literal()
+        ))
+    }
+
+    /// Sets the timeouts, and locks the rows of `table`. Returns [`Raised`] once for each row that has no
+    /// later token.
     ///
     /// Of the three timeouts, only `lock_timeout` applies to the statement that sets it.
-    pub fn raise(&self, limit: Duration, detects_reuse: bool, mut binding: Binding) -> Statement {
-        let (table, rows) = (&self.table, self.rows(&mut binding));
+    pub fn raise(
+        &self,
+        table: &Table,
+        limit: Duration,
+        detects_reuse: bool,
+        mut binding: Binding,
+    ) -> Statement {
+        let rows = self.rows(&mut binding);
         let mut tighten = |setting: &str, timeout: Duration| {
             let timeout = binding.add(&format!("{}ms", timeout.as_millis().max(1)));
             format!(

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::fence::{Binding, Fence, Outcome, REUSED, Raised};
 use super::pool::{DEFAULT_TIME_LIMIT, Driver};
+use super::table::Table;
 use super::uncancellable::Uncancellable;
 use crate::error::{CommitDoubt, LockError, LossReason, RollbackCause, quote, with_causes};
 use crate::locks::Held;
@@ -54,13 +55,29 @@ pub enum Failure<E> {
 impl<D: Driver> Steps<D> {
     /// Begins the transaction, and fences it.
     pub async fn open(&self, held: &Held) -> Result<Open<D>, Failure<D::Error>> {
-        let mut transaction = self.begin().await.map_err(Failure::Database)?;
-        let raise = self.fence.raise(self.time_limit, D::IS_ADAPTER, Self::binding(&transaction));
-        let rows = D::query(&mut transaction, raise).await.map_err(|it| self.explain_table(it))?;
+        let mut fallback = None;
+        let (transaction, rows, table) = loop {
+            let table = fallback.as_ref().unwrap_or(&self.fence.table);
+            let mut transaction = self.begin().await.map_err(Failure::Database)?;
+            let binding = Self::binding(&transaction);
+            let raise = self.fence.raise(table, self.time_limit, D::IS_ADAPTER, binding);
+            let error = match D::query(&mut transaction, raise).await {
+                Ok(rows) => break (transaction, rows, table),
+                Err(error) => error,
+            };
+            drop(transaction);
+            if fallback.is_none() && D::sqlstate(&error).is_some_and(|it| it == UNDEFINED_TABLE) {
+                fallback = self.table_on_default_path().await.map_err(Failure::Database)?;
+                if fallback.is_some() {
+                    continue;
+                }
+            }
+            return Err(self.explain_table(error));
+        };
         let parse = |row: &String| Raised::parse(row).ok_or_else(|| self.wrong_adapter(row));
         let raised = rows.first().map(parse).transpose()?;
         let Some(raised) = raised.filter(|_| rows.len() == self.fence.row_count) else {
-            let table = self.fence.table.to_string();
+            let table = table.to_string();
             return Err(self.rolled_back(RollbackCause::Fenced { table }).into());
         };
         // This rejects a holder that was paused for so long that its successor's row has been pruned.
@@ -71,6 +88,12 @@ impl<D: Driver> Steps<D> {
             transaction,
             raised,
         })
+    }
+
+    /// A hook of the pool can replace the `search_path` with that of a tenant, which has no fence.
+    async fn table_on_default_path(&self) -> Result<Option<Table>, D::Error> {
+        let rows = D::query(&mut self.begin().await?, self.fence.find_on_default_path()).await?;
+        Ok(rows.first().and_then(|name| Table::parse(name).ok()))
     }
 
     /// Fails if the work has ignored an error, after which `COMMIT` would silently roll back.

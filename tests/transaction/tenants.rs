@@ -1,6 +1,7 @@
 //! A pool whose hooks apply a task-local tenant to each connection.
 
 use anyhow::Result;
+use lockwright::LockError;
 use lockwright::sql::FencedPool;
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{PgConnection, PgPool, query, query_scalar};
@@ -74,6 +75,39 @@ async fn write_changes_only_the_rows_of_its_tenant() -> Result<()> {
     TENANT.scope("red", ship).await?;
     let shipped = query_scalar::<_, String>("SELECT tenant FROM parcel WHERE is_shipped");
     assert_eq!(shipped.fetch_all(&world.admin).await?, ["red"]);
+    Ok(())
+}
+
+/// 0.1.11 ran the hooks without a tenant, so a program could have its only fence on the default path.
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn tenant_without_a_fence_uses_that_of_the_default_path() -> Result<()> {
+    let world = World::new().await?;
+    world.sql(SCHEMAS).await?;
+    world.sql(format!("DROP TABLE {RED}.lockwright_fence")).await?;
+    let pool = pool_with_hooks(&world.direct_url(), "search_path", current_tenant)?;
+    let pool = FencedPool::new(pool).time_limit(world.a.time_limit);
+    add_red_parcel(&world, &pool).await?;
+    assert_eq!(red_parcels(&world).await?, 1);
+
+    // That table fences the tenant's writes.
+    assert_eq!(
+        world.sql("UPDATE lockwright_fence SET token = 9e18 RETURNING 1::int8").await?,
+        1
+    );
+    let error = add_red_parcel(&world, &pool).await.unwrap_err();
+    assert!(
+        matches!(error.downcast_ref(), Some(LockError::RolledBack { .. })),
+        "{error}"
+    );
+
+    world.sql("DROP TABLE lockwright_fence").await?;
+    let error = add_red_parcel(&world, &pool).await.unwrap_err();
+    assert!(
+        matches!(error.downcast_ref(), Some(LockError::Refused(_))),
+        "{error}"
+    );
+    assert_eq!(red_parcels(&world).await?, 1);
     Ok(())
 }
 
