@@ -11,7 +11,7 @@ mod throttled;
 mod window;
 
 use std::fmt::Display;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -160,6 +160,19 @@ pub fn invalidations_outlast_transaction(lock: &str, count: usize) {
 
 pub fn commit_unreported(lock: &str, failure: &impl Display) {
     warn!(lock, %failure, "a commit has failed or is unknown, and its caller has gone");
+}
+
+/// Logs once in a process, since it would otherwise do so at every write.
+pub fn fence_is_off_the_path(lock: &str, table: &impl Display) {
+    static LOGGED: Once = Once::new();
+    LOGGED.call_once(|| {
+        warn!(
+            lock,
+            %table,
+            "the fence's table is not on the caller's search_path, so each write looks for it (name it \
+             with its schema, in FencedPool::table)"
+        );
+    });
 }
 
 pub fn lookup_gave_way(lock: &str, held: &str) {

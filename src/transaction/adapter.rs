@@ -161,7 +161,7 @@ pub trait Adapter: Clone + Send + Sync + 'static {
     ///
     /// | Case | With a SQLSTATE | Without one |
     /// |---|---|---|
-    /// | The fence's table is missing | [`Refused`](crate::LockError::Refused), with the statement that creates it | The library's error |
+    /// | The fence's table is missing | [`Refused`](crate::LockError::Refused), with the statement that creates it | The library's error, also if only the caller's `search_path` lacks it |
     /// | The work has ignored a failed statement | [`RolledBack`](crate::LockError::RolledBack), which says so | The library's error |
     /// | PostgreSQL rejects the commit, as for a deferred constraint | The library's error, at once | The same after a lookup, or [`CommitUnknown`](crate::LockError::CommitUnknown) if that gets no connection |
     fn sqlstate(error: &Self::Error) -> Option<String> {

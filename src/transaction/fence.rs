@@ -80,13 +80,10 @@ impl Fence {
         format!("CREATE TABLE {table} (name TEXT PRIMARY KEY, token BIGINT NOT NULL)")
     }
 
-    /// Returns the table's name with its schema, if the session's default `search_path` has it. That
-    /// path stays in force until the transaction ends.
-    pub fn find_on_default_path(&self) -> Statement {
+    /// Returns the table's name with its schema, or no row if it is not on the `search_path`.
+    pub fn find_table(&self) -> Statement {
         Binding::Literals.statement(format!(
-            "SELECT identity AS value FROM (SELECT reset_val FROM pg_settings WHERE name = 'search_path' OFFSET 0) path, \
-             pg_identify_object('pg_class'::regclass, \
-             to_regclass(CASE WHEN set_config('search_path', reset_val, true) IS NOT NULL THEN {} END), 0) \
+            "SELECT identity AS value FROM pg_identify_object('pg_class'::regclass, to_regclass({}), 0) \
              WHERE identity IS NOT NULL",
             self.table.to_literal()
         ))

@@ -138,10 +138,12 @@ impl Lock {
     ///
     /// The caller's task takes the connection and runs the work. So the work sees the caller's task-local values,
     /// such as a tenant, and so do sqlx's hooks `before_acquire` and `after_connect`. Those hooks run without them
-    /// in two cases, and neither changes any data:
+    /// in three cases, and none changes any data:
     ///
     /// * The call was dropped or ran out of time before it had a connection. A task then takes the connection,
     ///   and rolls back.
+    /// * The fence's table is not on the caller's `search_path`. A task then looks for it on its own
+    ///   connection, at every write. To avoid that, [name the table](crate::sql::FencedPool::table) with its schema.
     /// * The commit broke or is slow. A task then looks up its outcome in the table that the fence wrote,
     ///   whatever the connection's `search_path` is. If that connection cannot read the table, or a hook
     ///   panics, the result is [`CommitUnknown`](LockError::CommitUnknown).

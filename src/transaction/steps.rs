@@ -15,6 +15,7 @@ use super::uncancellable::Uncancellable;
 use crate::error::{CommitDoubt, LockError, LossReason, RollbackCause, quote, with_causes};
 use crate::locks::Held;
 use crate::locks::to_completion::RETRY_INTERVAL;
+use crate::telemetry;
 
 // SQLSTATEs.
 const UNDEFINED_TABLE: &str = "42P01";
@@ -67,7 +68,7 @@ impl<D: Driver> Steps<D> {
             };
             drop(transaction);
             if fallback.is_none() && D::sqlstate(&error).is_some_and(|it| it == UNDEFINED_TABLE) {
-                fallback = self.table_on_default_path().await.map_err(Failure::Database)?;
+                fallback = self.find_table_without_tenant().await.map_err(Failure::Database)?;
                 if fallback.is_some() {
                     continue;
                 }
@@ -90,10 +91,16 @@ impl<D: Driver> Steps<D> {
         })
     }
 
-    /// A hook of the pool can replace the `search_path` with that of a tenant, which has no fence.
-    async fn table_on_default_path(&self) -> Result<Option<Table>, D::Error> {
-        let rows = D::query(&mut self.begin().await?, self.fence.find_on_default_path()).await?;
-        Ok(rows.first().and_then(|name| Table::parse(name).ok()))
+    /// A hook of the pool can set the `search_path` to that of the caller's tenant, which may have no
+    /// fence. So this asks in a task, where the hooks see no tenant, and may panic for that reason.
+    async fn find_table_without_tenant(&self) -> Result<Option<Table>, D::Error> {
+        let (begin, find) = (self.begin(), self.fence.find_table());
+        let ask = async move { D::query(&mut begin.await?, find).await };
+        let Ok(Ok(rows)) = tokio::spawn(timeout(self.time_limit, ask)).await else {
+            return Ok(None);
+        };
+        let table = rows?.first().and_then(|name| Table::parse(name).ok());
+        Ok(table.inspect(|table| telemetry::fence_is_off_the_path(&self.lock, table)))
     }
 
     /// Fails if the work has ignored an error, after which `COMMIT` would silently roll back.

@@ -78,30 +78,27 @@ async fn write_changes_only_the_rows_of_its_tenant() -> Result<()> {
     Ok(())
 }
 
-/// 0.1.11 ran the hooks without a tenant, so a program could have its only fence on the default path.
+/// 0.1.11 ran the hooks without a tenant, so a program could have its only fence on the path of no tenant.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn tenant_without_a_fence_uses_that_of_the_default_path() -> Result<()> {
+async fn tenant_without_a_fence_uses_the_one_found_without_a_tenant() -> Result<()> {
     let world = World::new().await?;
     world.sql(SCHEMAS).await?;
     world.sql(format!("DROP TABLE {RED}.lockwright_fence")).await?;
-    let pool = pool_with_hooks(&world.direct_url(), "search_path", current_tenant)?;
+    world.sql("CREATE SCHEMA app; CREATE TABLE app.lockwright_fence (LIKE lockwright_fence INCLUDING ALL)").await?;
+    let pool = pool_with_hooks(&world.direct_url(), "search_path", || {
+        current_tenant().or(Some("app"))
+    })?;
     let pool = FencedPool::new(pool).time_limit(world.a.time_limit);
     add_red_parcel(&world, &pool).await?;
     assert_eq!(red_parcels(&world).await?, 1);
 
     // That table fences the tenant's writes.
-    assert_eq!(
-        world.sql("UPDATE lockwright_fence SET token = 9e18 RETURNING 1::int8").await?,
-        1
-    );
-    let error = add_red_parcel(&world, &pool).await.unwrap_err();
-    assert!(
-        matches!(error.downcast_ref(), Some(LockError::RolledBack { .. })),
-        "{error}"
-    );
+    world.sql("UPDATE app.lockwright_fence SET token = 9e18").await?;
+    let message = add_red_parcel(&world, &pool).await.unwrap_err().to_string();
+    assert!(message.contains(r#""app"."lockwright_fence""#), "{message}");
 
-    world.sql("DROP TABLE lockwright_fence").await?;
+    world.sql("DROP TABLE app.lockwright_fence").await?;
     let error = add_red_parcel(&world, &pool).await.unwrap_err();
     assert!(
         matches!(error.downcast_ref(), Some(LockError::Refused(_))),
