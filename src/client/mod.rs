@@ -9,7 +9,7 @@ mod config;
 mod config_file;
 mod connect;
 mod faults;
-#[cfg(feature = "driver")]
+#[cfg(any(feature = "fred", feature = "redis"))]
 mod import;
 mod settings;
 
