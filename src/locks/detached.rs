@@ -141,7 +141,8 @@ impl Detached {
             lease: self.lease_ms.map(Duration::from_millis),
             tags: TicketTags {
                 label: names.first().and_then(|it| TicketTags::of(&it.ticket).label),
-                ..lock.options.tags
+                is_fair: self.kind == Kind::Fair,
+                is_for_cache: false,
             },
             // The handle does not store these.
             is_dedicated: false,

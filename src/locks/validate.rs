@@ -3,7 +3,7 @@
 use crate::engine::{LockOptions, MAX_STORED_NAME_BYTES, Session};
 use crate::error::LockError;
 use crate::owner::Owner;
-use crate::protocol::{ALL_PERMITS, Feature, Kind, MAX_LEASE, MIN_LEASE};
+use crate::protocol::{ALL_PERMITS, Feature, Kind, MAX_LEASE, MIN_LEASE, TicketTags};
 
 const MAX_NAME_BYTES: usize = 512;
 pub const MAX_NAMES: usize = 65_536;
@@ -80,7 +80,12 @@ pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError
         kind,
         weight,
         lease,
-        ref tags,
+        tags:
+            TicketTags {
+                is_fair,
+                label: _,
+                is_for_cache: _,
+            },
         // Every backend accepts any value of these.
         is_dedicated: _,
         max_hold: _,
@@ -94,7 +99,7 @@ pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError
         }
         session.capabilities().require(Feature::PerLockLeases)?;
     }
-    if tags.is_fair && kind.is_read_write() {
+    if is_fair && kind.is_read_write() {
         session.capabilities().require(Feature::FairRwLocks)?;
     }
     match (kind, weight) {

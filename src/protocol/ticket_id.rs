@@ -164,11 +164,16 @@ impl TicketTags {
         alphabet: TicketAlphabet,
         id: &mut String,
     ) {
+        let Self {
+            is_fair,
+            label,
+            is_for_cache,
+        } = self;
         id.push_str(client_id);
-        id.push_str(if self.is_fair { ":0" } else { ":" });
+        id.push_str(if *is_fair { ":0" } else { ":" });
         id.push_str(itoa::Buffer::new().format(sequence));
-        let suffix = match (self.label.as_deref(), alphabet) {
-            (None, _) if self.is_for_cache => id.write_str(".c"),
+        let suffix = match (label.as_deref(), alphabet) {
+            (None, _) if *is_for_cache => id.write_str(".c"),
             (None, _) => current_task().map_or(Ok(()), |task| write!(id, ".{task}")),
             (Some(label), TicketAlphabet::Base64) => {
                 write!(id, "..{}", URL_SAFE_NO_PAD.encode(label))

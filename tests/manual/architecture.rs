@@ -29,7 +29,7 @@ fn defines(source: &str, function: &str) -> bool {
 #[test]
 fn each_function_is_in_the_file_that_the_map_names() {
     check_tables(Path::new("docs/architecture.md"), 40);
-    check_tables(Path::new("CONTRIBUTING.md"), 5);
+    check_tables(Path::new("CONTRIBUTING.md"), 7);
 }
 
 fn check_tables(page: &Path, min_functions: usize) {
