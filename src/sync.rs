@@ -1,7 +1,7 @@
 //! Helpers for the standard library's synchronization primitives.
 //!
 //! The tests of races between threads replace this module, and switch threads wherever it is used. So
-//! `protocol`, `engine` and `locks` take every lock and every atomic through it.
+//! `protocol` and the layers from `engine` to `jobs` take every lock and every atomic through it.
 
 pub use std::sync::atomic;
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
