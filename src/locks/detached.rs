@@ -88,7 +88,7 @@ impl Guard {
         }
         let (view, token) = (self.parts[0].view().clone(), self.token());
         let (permits, lease) = (view.permits(), view.lease());
-        // A name is renewed until its turn comes.
+        // A name is renewed until its request is sent.
         let parts: Vec<_> = self.parts.into_iter().map(|part| part.detach(time)).collect();
         let detach = stream::iter(parts).buffered(MAX_CONCURRENT_REQUESTS).collect::<Vec<_>>();
         let kept = commit_kept(with_timers(pin!(detach)).await.into_iter())?;

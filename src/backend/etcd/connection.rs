@@ -44,7 +44,7 @@ pub struct Connector {
     pub transport: Transport,
     pub credentials: Option<Credentials>,
     /// A key that the client may read. It does not need to exist.
-    pub unused_key: String,
+    pub header_key: String,
     pub response_timeout: Duration,
 }
 
@@ -160,7 +160,7 @@ impl Connection {
 
     /// Makes a linearizable read, which shows that the member has a quorum.
     pub async fn read_header(&self) -> Result<ResponseHeader> {
-        let request = RangeRequest::from(KeyRange::single(&self.settings.unused_key));
+        let request = RangeRequest::from(KeyRange::single(&self.settings.header_key));
         let response: RangeResponse = self.call(Method::READ_HEADER, request).await?;
         Ok(response.header.unwrap_or_default())
     }

@@ -73,7 +73,7 @@ async fn members(connection: &Connection) -> Result<Check> {
 async fn compaction(connection: &Connection, keys: &Keys) -> Result<Check> {
     let oldest = RangeRequest {
         revision: 1,
-        ..KeyRange::single(&keys.unused()).into()
+        ..KeyRange::single(&keys.header_key()).into()
     };
     match connection.range(oldest).await {
         Ok(_) => Ok(Check::Warning(
@@ -91,10 +91,10 @@ async fn compaction(connection: &Connection, keys: &Keys) -> Result<Check> {
 /// etcd authorizes a transaction's operations even if its condition is false, as this one is.
 async fn permissions(connection: &Connection, keys: &Keys) -> Check {
     let txn = TxnRequest {
-        compare: vec![Compare::has_mod_revision(&keys.unused(), -1)],
+        compare: vec![Compare::has_mod_revision(&keys.header_key(), -1)],
         success: vec![
             RequestOp::range(keys.matching(&Selection::matching("*"))),
-            RequestOp::put(&keys.unused(), "", None),
+            RequestOp::put(&keys.header_key(), "", None),
         ],
         failure: Vec::new(),
     };

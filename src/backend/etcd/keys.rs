@@ -72,7 +72,7 @@ impl Keys {
     }
 
     /// Returns a key that is only read, for the header of the response.
-    pub fn unused(&self) -> String {
+    pub fn header_key(&self) -> String {
         format!("{}lockwright:probe", self.prefix)
     }
 

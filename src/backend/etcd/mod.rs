@@ -108,7 +108,7 @@ impl Etcd {
             dialer: Dialer::from_url(url, transport)?,
             credentials: Credentials::from_url(url, options)?,
             transport,
-            unused_key: keys.unused(),
+            header_key: keys.header_key(),
             response_timeout: policy.response_timeout(),
         };
         let members = url.hosts.iter().map(|host| HostPort::parse(host, DEFAULT_PORT));

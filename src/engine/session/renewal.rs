@@ -170,7 +170,7 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
     }
 }
 
-/// Renews a cache's hold through the window, unless another renewal has confirmed it by its turn.
+/// Renews a cache's hold through the window, unless another renewal has confirmed it meanwhile.
 pub(in crate::engine) fn confirm<'a>(
     session: &'a Arc<Session>,
     ticket: &'a Arc<Ticket>,

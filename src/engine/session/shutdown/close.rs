@@ -80,7 +80,7 @@ async fn release_all(session: &Arc<Session>, tickets: &[Arc<Ticket>]) -> Result<
     let (mut replies, mut deadline) = (session.link.reply_count(), Instant::now() + IDLE_TIMEOUT);
     // A request that was about to be sent may have arrived after the first release.
     let both_passes = pass().chain(stream::once(async { pass() }).flatten());
-    // The volume leases go first, so a writer can revoke an entry that is still waiting for its turn.
+    // The volume leases go first, so a writer can revoke an entry that is still waiting for its release.
     let entries = FuturesUnordered::from_iter(entries.iter().map(|it| release_entry(session, it)));
     let mut pending = pin!(stream::select(both_passes, entries));
     while timeout_at(deadline, pending.next()).await?.is_some() {

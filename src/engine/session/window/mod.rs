@@ -58,7 +58,7 @@ pub enum Priority {
 const RELEASES: usize = Priority::Release as usize;
 const PRIORITIES: usize = RELEASES + 1;
 
-/// Beyond this many, releases also get every other turn. Each miss can evict an entry, so the holds
+/// Beyond this many, releases also get every other admission. Each miss can evict an entry, so the holds
 /// of an overloaded client would otherwise grow without bound.
 const MAX_WAITING_RELEASES: usize = 2048;
 
