@@ -1,24 +1,22 @@
 //! A complete runner for a long scheduled job. Start it on every host: one sends the invoices, and
 //! another continues if that one fails or stops.
 //!
-//! It runs until Ctrl-C or SIGTERM, and can start while Redis is down.
+//! It runs until Ctrl-C or SIGTERM, and can start while Redis is down. A service should also install
+//! a `tracing` subscriber, because a runner only logs its failures.
 
 use std::collections::BTreeSet;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use anyhow::{Result, bail};
-use futures_util::FutureExt;
-use lockwright::{Client, Lock, current_slot};
+use anyhow::Result;
+use lockwright::{Client, JobRunner, Lock};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 mod support;
 
-/// Slots are multiples of this since the Unix epoch, so a period of a day begins at midnight UTC.
-const PERIOD: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The job runs at the multiples of this since the Unix epoch, so a day would mean midnight UTC.
+const PERIOD: Duration = Duration::from_secs(2);
 /// Ends a step whose database has gone silent. Keep it above the `statement_timeout`, and below
 /// `unavailable_after` (10 s by default), which is how long `close` waits for a write.
 const STEP_LIMIT: Duration = Duration::from_secs(8);
@@ -28,47 +26,31 @@ async fn main() -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let client = Client::connect(support::url()).lazy()?; // does not wait for the server
-    let (lock, invoices) = (client.lock("invoices"), Invoices::new());
-    let result = tokio::select! {
-        biased; // starts no write after a signal
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
-        result = run_every_slot(&lock, &invoices) => result,
-    };
+    println!("started");
+    let _runner = schedule_invoices(&client, Invoices::new())?;
+    tokio::select! {
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    // A long job need not finish, so this does not wait for `stop`.
     client.close().await; // waits for the current write, and then releases the lock
     println!("stopped");
-    result
+    Ok(())
 }
 
-/// Starts with the current slot, which catches up on a run that every host has missed.
-async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
-    loop {
-        let slot = current_slot(PERIOD)?;
-        let job = |_| catch_panic(send_unsent(lock, invoices));
-        while let Err(error) = lock.call_once(slot, job).await {
-            eprintln!("the job has failed, and will be retried: {error:#}");
-            sleep(RETRY_DELAY).await;
-        }
-        println!("the slot is completed");
-        // After a run that has outlasted its period, the latest slot starts at once.
-        let until_next = (slot + PERIOD).duration_since(SystemTime::now());
-        sleep(until_next.unwrap_or_default()).await;
-    }
+fn schedule_invoices(client: &Client, invoices: Invoices) -> Result<JobRunner> {
+    let lock = client.lock("invoices");
+    let job = move |_held, _time| send_unsent(lock.clone(), invoices.clone());
+    Ok(client.lock("invoices").spawn_every(PERIOD, job)?)
 }
 
-/// Otherwise one invoice that panics would end the runner on every host. Unlike a spawned task,
-/// the job still stops when its caller is dropped.
-async fn catch_panic(job: impl Future<Output = Result<()>>) -> Result<()> {
-    let outcome = AssertUnwindSafe(job).catch_unwind().await;
-    outcome.unwrap_or_else(|_| bail!("the job has panicked"))
-}
-
-/// Ends at the first error, so that an outage neither repeats many invoices nor completes the slot.
-async fn send_unsent(lock: &Lock, invoices: &Invoices) -> Result<()> {
+/// Ends at the first error, so that an outage neither repeats many invoices nor completes the run.
+async fn send_unsent(lock: Lock, invoices: Invoices) -> Result<()> {
     for id in timeout(STEP_LIMIT, invoices.unsent()).await?? {
         let write = invoices.clone().send_and_mark(id);
         lock.call_to_completion(async |_| timeout(STEP_LIMIT, write).await?).await?;
     }
+    println!("no invoice is left");
     Ok(())
 }
 

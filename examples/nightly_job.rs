@@ -1,44 +1,55 @@
-//! A scheduled job that every host starts, but that succeeds only once per night.
+//! A nightly job that three hosts schedule, and that succeeds once. Its first attempt fails.
 
-use std::time::{Duration, SystemTime};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Result, ensure};
-use lockwright::{Client, current_slot};
+use anyhow::{Result, bail};
+use futures_util::future::{join_all, try_join_all};
+use lockwright::{Client, JobRunner};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 mod support;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// In seconds, and short enough to watch. For 23:00 UTC, use `24 * 3600` and `23 * 3600`.
+const DAY: u64 = 2;
+const DUE: u64 = 1;
 /// Ends a job that hangs, which would otherwise keep its lock.
-const JOB_LIMIT: Duration = Duration::from_secs(8);
+const JOB_LIMIT: Duration = Duration::from_secs(600);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-async fn send_report(host: u32) -> Result<()> {
-    ensure!(host != 1, "the mail server is down");
-    Ok(())
+static IS_MAIL_DOWN: AtomicBool = AtomicBool::new(true);
+static SENT: Notify = Notify::const_new();
+
+/// Returns the first scheduled time after `after`.
+fn nightly(after: SystemTime) -> Option<SystemTime> {
+    let seconds = after.duration_since(UNIX_EPOCH).ok()?.as_secs();
+    let days = (seconds + DAY - DUE) / DAY;
+    Some(UNIX_EPOCH + Duration::from_secs(days * DAY + DUE))
 }
 
-async fn nightly(host: u32, scheduled: SystemTime) -> Result<()> {
-    let client = Client::connect(support::url()).await?;
-    let report = client.lock("nightly-report");
-    let job = async move |_| timeout(JOB_LIMIT, send_report(host)).await?;
-    // The job and its record outlive this caller. Only its limit or a lost lock cancels the job.
-    let once = |_| report.call_once(scheduled, job);
-    match report.call_to_completion(once).await {
-        Ok(Some(())) => println!("host {host}: sent the report"),
-        Ok(None) => println!("host {host}: skipped, the report is already sent"),
-        Err(error) => println!("host {host}: failed, {error}"),
+async fn send_report(host: u32, time: SystemTime) -> Result<()> {
+    let night = time.duration_since(UNIX_EPOCH)?.as_secs() / DAY;
+    if IS_MAIL_DOWN.swap(false, SeqCst) {
+        println!("night {night}: failed on host {host}");
+        bail!("the mail server is down");
     }
-    client.close().await;
+    println!("night {night}: sent by host {host}");
+    SENT.notify_one();
     Ok(())
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // The memory backend exists only while it has a client.
-    let _keep_alive = Client::connect(support::url()).await?;
-    let midnight = current_slot(DAY)?;
-    for host in 1..=3 {
-        nightly(host, midnight).await?;
+    let hosts = try_join_all((0..3).map(|_| Client::connect(support::url()).into_future())).await?;
+    let mut runners = Vec::new();
+    for (host, client) in (1..).zip(&hosts) {
+        let lock = client.lock("nightly-report").max_hold(JOB_LIMIT);
+        runners.push(lock.spawn_at(nightly, move |_held, time| send_report(host, time))?);
     }
+
+    SENT.notified().await; // a service would wait for SIGTERM
+    let _ = timeout(GRACE_PERIOD, join_all(runners.iter().map(JobRunner::stop))).await;
+    join_all(hosts.iter().map(Client::close)).await;
     Ok(())
 }

@@ -1,4 +1,6 @@
 //! Three hosts run the same `clokwerk` schedule, and each tick's job runs on one of them.
+//!
+//! This is for a program that already has a scheduler. Otherwise, `spawn_every` is simpler.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -5,17 +5,18 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use lockwright::Client;
 use support::server::Server;
-use support::time::{with_timeout, with_timeout_after};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::time::sleep;
 
 use crate::process::Process;
 use crate::{NAMESPACE, command};
 
-const PERIOD: Duration = Duration::from_secs(60);
-const COMPLETED: &str = "the slot is completed";
+const PERIOD: Duration = Duration::from_secs(2);
+const COMPLETED: &str = "no invoice is left";
 
-fn start(url: &str) -> Result<Process> {
-    Process::spawn(command("invoice_runner", &["--url", url]))
+async fn start(arguments: &[&str]) -> Result<Process> {
+    let mut runner = Process::spawn(command("invoice_runner", arguments))?;
+    assert_eq!(runner.next_line().await?, "started");
+    Ok(runner)
 }
 
 /// Returns the number of invoices that were sent, and the status of each that was marked.
@@ -32,8 +33,8 @@ async fn run_slot(runner: &mut Process) -> Result<(usize, Vec<String>)> {
 }
 
 #[tokio::test]
-async fn catches_up_at_startup_and_passes_an_undeliverable_invoice() -> Result<()> {
-    let mut runner = Process::spawn(command("invoice_runner", &[]))?;
+async fn passes_an_undeliverable_invoice() -> Result<()> {
+    let mut runner = start(&[]).await?;
     let (sent, statuses) = run_slot(&mut runner).await?;
     assert_eq!(sent, 5);
     assert_eq!(statuses, ["sent", "sent", "undeliverable", "sent", "sent"]);
@@ -50,7 +51,7 @@ async fn catches_up_at_startup_and_passes_an_undeliverable_invoice() -> Result<(
 async fn sigterm_finishes_the_current_write_and_releases_the_lock() -> Result<()> {
     let server = Server::start();
     let observer = Client::connect(server.url()).namespace(NAMESPACE).await?;
-    let mut runner = start(&server.url())?;
+    let mut runner = start(&["--url", &server.url()]).await?;
     assert_eq!(runner.next_line().await?, "sending invoice 1");
     runner.signal("TERM");
     let rest = runner.finish().await?;
@@ -62,31 +63,14 @@ async fn sigterm_finishes_the_current_write_and_releases_the_lock() -> Result<()
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn starts_during_an_outage_and_retries() -> Result<()> {
+async fn starts_during_an_outage_and_keeps_its_schedule() -> Result<()> {
     let mut server = Server::start();
     server.kill();
-    let mut runner = start(&format!("{}?unavailable_after=2s", server.url()))?;
-    let mut errors = BufReader::new(runner.child.stderr.take().context("no stderr")?).lines();
-    let error = with_timeout("a failure", errors.next_line()).await?.context("it has exited")?;
-    assert!(error.contains("will be retried"), "{error}");
+    let mut runner = start(&["--url", &format!("{}?unavailable_after=1s", server.url())]).await?;
+    // The example prints nothing when its first time comes, or when that attempt fails.
+    sleep(PERIOD + Duration::from_millis(1200)).await;
     server.restart();
     assert_eq!(run_slot(&mut runner).await?.1.len(), 5);
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "long: waits for the next minute"]
-async fn timer_starts_the_next_slot_nightly() -> Result<()> {
-    let server = Server::start();
-    let observer = Client::connect(server.url()).namespace(NAMESPACE).await?;
-    let record = observer.fenced("invoices:slot");
-    let mut runner = start(&server.url())?;
-    run_slot(&mut runner).await?;
-    let first = record.get().await?;
-    while record.get().await? == first {
-        let line = with_timeout_after("the next slot", PERIOD, runner.stdout.next_line()).await?;
-        assert_eq!(line.as_deref(), Some(COMPLETED));
-    }
-    assert!(record.get().await? > first);
+    assert_eq!(run_slot(&mut runner).await?, (0, Vec::new()));
     Ok(())
 }

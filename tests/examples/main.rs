@@ -318,10 +318,17 @@ fn metrics_prints_prometheus_format(backend: Backend) {
 
 on_both_backends!(nightly_job_runs_once);
 fn nightly_job_runs_once(backend: Backend) {
-    assert_prints(
-        backend,
-        "nightly_job",
-        &["host 1: failed", "host 2: sent", "host 3: skipped"],
+    let text = output(backend, "nightly_job", &[]);
+    let (first, retries) = text.split_once('\n').expect("a line");
+    assert!(first.contains(": failed on host "), "{text}");
+    // A machine that stalls can reach a further night.
+    let nights: Vec<_> = retries
+        .lines()
+        .map(|line| line.split_once(": sent by").expect(line).0)
+        .collect();
+    assert!(
+        !nights.is_empty() && nights.is_sorted_by(|a, b| a < b),
+        "{text}"
     );
 }
 
