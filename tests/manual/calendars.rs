@@ -1,4 +1,5 @@
-//! The cron schedule in the rustdoc of `spawn_at`, through both changes of daylight saving time.
+//! The cron schedule in the rustdoc of `spawn_at`, through both changes of daylight saving time, and
+//! that of `docs/scheduled-jobs.md`.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -6,10 +7,14 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use chrono::{DateTime, Utc};
 use chrono_tz::Europe::Berlin;
-use lockwright::Client;
+use lockwright::{Client, JobRunner};
 use tokio::time::{advance, sleep};
 
 extracted!("src/locks/runner/mod.rs", in_berlin);
+
+extracted!("docs/scheduled-jobs.md", schedule_nightly, send_report);
+
+type Mailer = tokio::sync::mpsc::UnboundedSender<SystemTime>;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const STEP: Duration = Duration::from_millis(10);
@@ -95,6 +100,20 @@ async fn frequent_job_continues_after_the_repeated_hour() -> Result<()> {
             "31 03:30 CET"
         ]
     );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn guide_runs_its_job_at_half_past_three_in_berlin() -> Result<()> {
+    let (mailer, mut inbox) = tokio::sync::mpsc::unbounded_channel();
+    let _runner = schedule_nightly(&Client::connect("memory://").await?, mailer)?;
+    // The longest day has 25 hours.
+    for _ in 0..25 * 60 + 1 {
+        advance(MINUTE - STEP).await;
+        sleep(STEP).await;
+    }
+    let local = DateTime::<Utc>::from(inbox.try_recv()?).with_timezone(&Berlin);
+    assert_eq!(local.format("%T").to_string(), "03:30:00");
     Ok(())
 }
 

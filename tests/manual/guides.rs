@@ -43,6 +43,7 @@ guides! {
     caching: "docs/caching.md",
     fair_queues: "docs/fair-queues.md",
     reentrancy: "docs/reentrancy.md",
+    scheduled_jobs: "docs/scheduled-jobs.md",
     writing: "docs/writing.md",
 }
 

@@ -1,5 +1,6 @@
 //! The code of `docs/fair-queues.md`. Its tests are in the modules below.
 
+mod earlier;
 mod fleet;
 mod pool;
 mod queue;
@@ -8,5 +9,7 @@ mod table;
 mod waiters;
 
 use fleet::deploy;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 extracted!("docs/fair-queues.md", rs_blocks);

@@ -2,19 +2,37 @@
 
 use std::sync::Arc;
 
+use anyhow::Context;
 use support::database::{Servers, connect, until};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::with_timeout_after;
+use tokio_postgres::error::SqlState;
 
-use super::fleet::{DEPLOYED, Fleet, HIDES_REFUSAL, Host, INVALIDATES};
+use super::fleet::{DEPLOYED, Fleet, HIDES_REFUSAL, Host, INVALIDATES, Program};
 use super::*;
 use crate::parcel::WORK_LIMIT;
 
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
 async fn rolling_restart_keeps_the_order() -> Result<()> {
-    let fleet = Fleet::start(Servers::start().await?).await?;
+    let postgres = Arc::new(Service::postgres());
+    for fleet in both_programs(&postgres).await? {
+        restart_each_host(fleet).await?;
+    }
+    Ok(())
+}
+
+async fn both_programs(postgres: &Arc<Service>) -> Result<[Fleet; 2]> {
+    let start =
+        async |program| Fleet::start_with(program, Servers::start_on(postgres).await?).await;
+    Ok([
+        start(Program::Runner).await?,
+        start(Program::EarlierLoop).await?,
+    ])
+}
+
+async fn restart_each_host(fleet: Fleet) -> Result<()> {
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
     let holder = fleet.host().await?;
@@ -53,23 +71,35 @@ async fn rolling_restart_keeps_the_order() -> Result<()> {
 fn each_failure_keeps_the_order() {
     let postgres = Arc::new(Service::postgres());
     run_each(&Failure::ALL, async |failure| {
-        let fleet = Fleet::start(Servers::start_on(&postgres).await?).await?;
-        match failure {
-            Failure::WorkFails
-            | Failure::WorkPanics
-            | Failure::WorkHangs
-            | Failure::WorkOutlastsLimit
-            | Failure::DatabaseRefuses => {
-                hopeless_job_repeats_until_it_is_deleted(fleet, &format!("{failure:?}")).await
-            }
-            Failure::CallerHangsUp => job_of_a_dropped_loop_finishes(fleet).await,
-            Failure::HostIsKilled => job_of_a_dead_host_runs_again(fleet, Network::kill).await,
-            Failure::HostGoesSilent => {
-                job_of_a_dead_host_runs_again(fleet, Network::go_silent).await
-            }
-            Failure::RedisRestarts => second_holder_waits_at_the_fence(fleet).await,
+        let [runner, earlier] = both_programs(&postgres).await?;
+        if failure == Failure::RedisRestarts {
+            // A restart blocks this thread.
+            meet(failure, runner).await?;
+            return meet(failure, earlier).await;
         }
+        tokio::try_join!(meet(failure, runner), meet(failure, earlier)).map(drop)
     });
+}
+
+async fn meet(failure: Failure, fleet: Fleet) -> Result<()> {
+    let program = fleet.program;
+    let result = match failure {
+        Failure::WorkFails
+        | Failure::WorkPanics
+        | Failure::WorkHangs
+        | Failure::WorkOutlastsLimit
+        | Failure::DatabaseRefuses => {
+            hopeless_job_repeats_until_it_is_deleted(fleet, &format!("{failure:?}")).await
+        }
+        Failure::CallerHangsUp => job_of_a_dropped_loop_finishes(fleet).await,
+        Failure::HostIsKilled => job_of_a_dead_host_runs_again(fleet, Network::kill).await,
+        Failure::HostGoesSilent => job_of_a_dead_host_runs_again(fleet, Network::go_silent).await,
+        Failure::RedisRestarts => match program {
+            Program::Runner => job_that_loses_its_lock_runs_again(fleet).await,
+            Program::EarlierLoop => second_holder_waits_at_the_fence(fleet).await,
+        },
+    };
+    result.with_context(|| format!("{program:?}"))
 }
 
 #[tokio::test]
@@ -113,6 +143,27 @@ async fn job_of_a_dropped_loop_finishes(fleet: Fleet) -> Result<()> {
     Ok(())
 }
 
+async fn job_that_loses_its_lock_runs_again(mut fleet: Fleet) -> Result<()> {
+    fleet.pause(3).await?;
+    fleet.submit(1..=10).await?;
+    let _host = fleet.host().await?;
+    fleet.servers.until_blocked(1).await?;
+
+    // The only host takes its next turn once it has cancelled the job. That turn waits at the fence,
+    // unless the database has already ended the job's statement.
+    fleet.servers.redis.restart();
+    let has_next_turn = async || {
+        let blocked = "SELECT FROM pg_stat_activity
+            WHERE wait_event_type = 'Lock' AND datname = current_database()";
+        Ok(fleet.servers.database.query(blocked, &[]).await?.len() > 1 || fleet.runs().await? > 3)
+    };
+    until("the next turn", has_next_turn).await?;
+    fleet.resume(3).await?;
+    assert_eq!(fleet.deployed().await?, Vec::from_iter(1..=10));
+    assert_eq!(fleet.runs().await?, 11);
+    Ok(())
+}
+
 async fn second_holder_waits_at_the_fence(mut fleet: Fleet) -> Result<()> {
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
@@ -134,7 +185,8 @@ async fn job_of_a_dead_host_runs_again(mut fleet: Fleet, die: fn(&Network)) -> R
     fleet.pause(3).await?;
     fleet.submit(1..=10).await?;
     let redis_url = fleet.servers.routed_redis_url() + "?lease=5s";
-    let crashed = Host::start(&redis_url, &fleet.servers.routed_database_url()).await?;
+    let database_url = fleet.servers.routed_database_url();
+    let crashed = Host::start(fleet.program, &redis_url, &database_url).await?;
     fleet.servers.until_blocked(1).await?;
     let _survivor = fleet.host().await?;
     fleet.until_queued(1).await?;
@@ -186,6 +238,33 @@ async fn delete_cancels_a_queued_job_but_not_a_running_one() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+#[ignore = "needs Redis and PostgreSQL"]
+async fn progress_needs_a_table_without_a_foreign_key() -> Result<()> {
+    let fleet = Fleet::start(Servers::start().await?).await?;
+    let tables = "CREATE TABLE progress (job BIGINT);
+        CREATE TABLE linked_progress (job BIGINT REFERENCES job)";
+    fleet.servers.database.batch_execute(tables).await?;
+    fleet.pause(1).await?;
+    fleet.submit(1..=1).await?;
+    let _host = fleet.host().await?;
+    fleet.servers.until_blocked(1).await?;
+
+    let reporter = connect(&fleet.servers.database_url).await?;
+    reporter.batch_execute("SET lock_timeout = '100ms'").await?;
+    for waits in [
+        "UPDATE job SET version = version",
+        "INSERT INTO linked_progress VALUES (1)",
+    ] {
+        let error = reporter.batch_execute(waits).await.expect_err(waits);
+        assert_eq!(error.code(), Some(&SqlState::LOCK_NOT_AVAILABLE), "{waits}");
+    }
+    reporter.batch_execute("INSERT INTO progress VALUES (1)").await?;
+    fleet.resume(1).await?;
+    assert_eq!(fleet.deployed().await?, [1]);
+    Ok(())
+}
+
 /// An invalidation before the commit would miss the value that is loaded during the job.
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
@@ -205,7 +284,7 @@ async fn job_invalidates_its_key_after_the_commit() -> Result<()> {
     fleet.submit(1..=1).await?;
     fleet.spoil(1, INVALIDATES).await?;
     let pool = PgPool::connect(&fleet.servers.database_url).await?;
-    tokio::spawn(run_jobs(runner, pool, CancellationToken::new()));
+    let _runner = spawn_deploys(&runner, pool)?;
     fleet.servers.until_blocked(1).await?;
     assert!(!is_deployed().await?);
     fleet.resume(1).await?;

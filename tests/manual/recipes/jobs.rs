@@ -7,18 +7,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Result, bail};
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Lock, LockError};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Job, hosts};
+use crate::scheduled_jobs::earlier::{back_up, report, sync};
 
-extracted!(
-    "docs/recipes.md",
-    sync,
-    report,
-    back_up,
-    run_urgent,
-    run_bulk
-);
+extracted!("docs/recipes.md", run_urgent, run_bulk);
 extracted!("src/locks/permits.rs", pool, set_pool_size);
 extracted!("src/locks/slot/time.rs", nightly_slot);
 
@@ -109,6 +103,28 @@ async fn schedules_run_separately_and_never_overlap() -> Result<()> {
     });
     try_join_all(midnight).await?;
     assert_eq!(jobs.finished(), 2);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn runners_of_two_schedules_take_turns_at_a_third_lock() -> Result<()> {
+    let (hosts, jobs) = (hosts().await?, Jobs::default());
+    let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel();
+    for (host, name) in hosts.iter().zip(["backup:files", "backup:tables"]) {
+        let (backup, jobs, sender) = (host.lock("backup"), jobs.clone(), sender.clone());
+        let _runner = host.lock(name).spawn_every(3 * MINUTE, move |_, time| {
+            let (backup, job, sender) = (backup.clone(), jobs.job(), sender.clone());
+            async move {
+                backup.call(|_| job).await?;
+                anyhow::Ok(sender.send((time, Instant::now()))?)
+            }
+        })?;
+    }
+    let both = async { runs.recv().await.zip(runs.recv().await) };
+    let ((first_time, first_end), (second_time, second_end)) =
+        timeout(6 * MINUTE, both).await?.expect("two runs");
+    assert_eq!(first_time, second_time);
+    assert_eq!((second_end - first_end).as_secs(), 60);
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use support::failures::{Failure, run_each};
-use tokio::time::{pause, timeout};
+use tokio::time::{pause, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::recipes::hosts;
@@ -21,17 +21,26 @@ mod scheduler {
 }
 
 mod shutdown {
-    use std::panic::AssertUnwindSafe;
+    use std::cell::RefCell;
     use std::time::Duration;
 
-    use anyhow::{Result, bail};
-    use futures_util::FutureExt;
-    use futures_util::future::join_all;
-    use lockwright::Lock;
-    use tokio::time::timeout;
-    use tokio_util::sync::CancellationToken;
+    use anyhow::Result;
+    use lockwright::{Client, JobRunner};
+    use support::failures::Failure;
 
-    extracted!("examples/shutdown.rs", JOB_LIMIT, run, run_all);
+    extracted!("examples/shutdown.rs", JOB_LIMIT, PAUSE, spawn_jobs);
+
+    thread_local! {
+        /// The failure of each run that has yet to start. Each case has a thread of its own.
+        pub static RUNS: RefCell<Vec<Option<Failure>>> = const { RefCell::new(Vec::new()) };
+    }
+
+    async fn run_next_job() -> Result<bool> {
+        match RUNS.with_borrow_mut(Vec::pop) {
+            Some(failure) => super::job(failure, JOB_LIMIT).await.map(|()| true),
+            None => Ok(false),
+        }
+    }
 }
 
 const OWN_FAILURES: [Failure; 4] = [
@@ -65,8 +74,22 @@ fn failed_tick_returns_an_error_and_leaves_its_slot_open() {
 }
 
 #[test]
+fn failed_job_does_not_end_the_runner() {
+    use shutdown::{JOB_LIMIT, RUNS, spawn_jobs};
+
+    run_each(&OWN_FAILURES, async |failure| {
+        pause();
+        RUNS.set(vec![None, Some(failure), None]);
+        let _runner = spawn_jobs(&hosts().await?[0])?;
+        sleep(2 * JOB_LIMIT).await;
+        assert_eq!(RUNS.take(), []);
+        Ok(())
+    });
+}
+
+#[test]
 fn failed_job_does_not_end_the_queued_ones() {
-    use shutdown::{JOB_LIMIT, run_all};
+    use super::earlier::{JOB_LIMIT, run_all};
 
     run_each(&OWN_FAILURES, async |failure| {
         pause();

@@ -1,4 +1,4 @@
-//! The guides' runner and schedule, which stop without cancelling their jobs.
+//! A submitted job and a tick of `call_once`, which stop without cancelling their work.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use anyhow::Result;
 use lockwright::Lock;
 use tokio::time::{Instant, sleep};
 
+use super::earlier::run_slot;
 use crate::recipes::{Job, hosts};
 
 extracted!("docs/fair-queues.md", run);
-extracted!("docs/scheduled-jobs.md", run_slot);
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,4 +1,4 @@
-//! Every form of a write or a job that the manual teaches.
+//! Every form of a write or a job that the manual teaches, or has taught.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use super::invoices::{BATCH, Invoices};
 use super::{SCENARIO_LIMIT, taught};
 use crate::recipes::{jobs, rate, services, triggers};
-use crate::scheduled_jobs::stopping;
+use crate::scheduled_jobs::{earlier, stopping};
 
 /// A column of the manual's table.
 #[derive(Clone, Copy, PartialEq)]
@@ -275,22 +275,22 @@ fn short_jobs() -> Vec<Form> {
         .waits_for("invoices"),
         Form::new("schedule that stops", ShortJob, |call| async move {
             let stop = pending::<()>();
-            stopping::run_slot(call.lock(), slot(), stop, call.invoices.job())
+            earlier::run_slot(call.lock(), slot(), stop, call.invoices.job())
                 .await
                 .map(drop)
         })
         .waits_for("invoices")
         .takes_lock(),
         Form::new("skip ticks", ShortJob, |call| async move {
-            jobs::sync(&call.client, slot(), call.invoices.job()).await
+            earlier::sync(&call.client, slot(), call.invoices.job()).await
         }),
         Form::new("no retry", ShortJob, |call| async move {
-            jobs::report(&call.client, slot(), call.invoices.job()).await
+            earlier::report(&call.client, slot(), call.invoices.job()).await
         })
         .waits_for("report")
         .records_failure(),
         Form::new("two schedules", ShortJob, |call| async move {
-            jobs::back_up(&call.client, "daily", slot(), call.invoices.job()).await
+            earlier::back_up(&call.client, "daily", slot(), call.invoices.job()).await
         })
         .waits_for("backup:daily"),
     ]
@@ -318,7 +318,7 @@ pub fn long_jobs() -> Vec<Form> {
         Form::new("long job that skips ticks", LongJob, |call| async move {
             let lock = call.lock();
             if let Some(guard) = lock.try_lock().await? {
-                let job = |_| taught::send_unsent(&lock, &call.invoices);
+                let job = |_| taught::send_unsent(lock.clone(), call.invoices.clone());
                 guard.call(|_| lock.call_once(slot(), job)).await?;
             }
             Ok(())

@@ -1,4 +1,4 @@
-//! The effects that the manual admits, read from its table "What a fault does".
+//! The effects that the manual admits, read from its table "Faults during a job".
 
 use super::forms::{Form, Shape};
 use super::invoices::{BEFORE_FAULT, Effects};
@@ -23,8 +23,8 @@ fn cell(shape: Shape, fault: Fault) -> &'static str {
         Shape::ShortJob => "A short scheduled job",
         Shape::LongJob => "A long job",
     };
-    let guide = include_str!("../../../../docs/scheduled-jobs.md");
-    let (_, table) = guide.split_once("## What a fault does").expect("the heading");
+    let page = include_str!("../../../../docs/queue-reference.md");
+    let (_, table) = page.split_once("## Faults during a job").expect("the heading");
     let cells = |text| table.lines().find(|line| line.contains(text)).expect(text).split('|');
     let mut columns = cells(column).zip(cells(row));
     let (_, cell) = columns.find(|(title, _)| title.trim() == column).expect(column);

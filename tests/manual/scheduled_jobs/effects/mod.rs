@@ -1,6 +1,6 @@
 //! Tests the manual's advice by its effects: each taught form against each fault.
 //!
-//! The counts must be exactly those that `docs/scheduled-jobs.md` admits. To teach a new form, add it
+//! The counts must be exactly those that `docs/queue-reference.md` admits. To teach a new form, add it
 //! to [`forms`].
 
 use std::time::Duration;

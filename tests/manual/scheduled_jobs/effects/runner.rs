@@ -1,50 +1,101 @@
-//! The loop of `examples/invoice_runner.rs` on two hosts. It finishes the job after each fault.
-//!
-//! Slots follow the wall clock, so `tests/examples` checks the timer and the signals.
+//! `examples/invoice_runner.rs` on two hosts, and the loop that it had before `spawn_every`. Each
+//! finishes the job after each fault. `tests/examples` checks the signals.
 
+use std::future::pending;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
 use futures_util::FutureExt;
-use lockwright::{Client, Lock, current_slot};
+use lockwright::{Client, JobRunner, Lock, current_slot};
 use support::failures::{Failure, run_each};
 use tokio::time::{pause, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::SCENARIO_LIMIT;
-use super::invoices::{BATCH, Effects, Host, Invoices, Ledger};
+use super::invoices::{BATCH, BEFORE_FAULT, Effects, Host, Invoices, Ledger};
 use super::scenario::{LEASE, until};
+use super::{SCENARIO_LIMIT, taught};
 use crate::recipes::hosts;
+use crate::scheduled_jobs::reports::shut_down;
 
-extracted!(
-    "examples/invoice_runner.rs",
-    PERIOD,
-    RETRY_DELAY,
-    STEP_LIMIT
-);
-extracted!(
-    "examples/invoice_runner.rs",
-    run_every_slot,
-    catch_panic,
-    send_unsent
-);
+extracted!("examples/invoice_runner.rs", PERIOD, STEP_LIMIT);
+extracted!("examples/invoice_runner.rs", schedule_invoices, send_unsent);
+
+const EARLIER_PERIOD: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
+    loop {
+        let slot = current_slot(EARLIER_PERIOD)?;
+        let job = |_| catch_panic(send_unsent(lock.clone(), invoices.clone()));
+        while let Err(error) = lock.call_once(slot, job).await {
+            eprintln!("the job has failed, and will be retried: {error:#}");
+            sleep(RETRY_DELAY).await;
+        }
+        println!("the slot is completed");
+        // After a run that has outlasted its period, the latest slot starts at once.
+        let until_next = (slot + EARLIER_PERIOD).duration_since(SystemTime::now());
+        sleep(until_next.unwrap_or_default()).await;
+    }
+}
+
+async fn catch_panic(job: impl Future<Output = Result<()>>) -> Result<()> {
+    let outcome = AssertUnwindSafe(job).catch_unwind().await;
+    outcome.unwrap_or_else(|_| bail!("the job has panicked"))
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Program {
+    Runner,
+    EarlierLoop,
+}
+
+impl Program {
+    const ALL: [Self; 2] = [Self::Runner, Self::EarlierLoop];
+
+    /// Returns only if the program has ended by itself.
+    async fn run(
+        self,
+        client: &Client,
+        invoices: Invoices,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        match self {
+            Self::Runner => {
+                let _runner = schedule_invoices(client, invoices)?;
+                stop.cancelled().await;
+                client.close().await;
+            }
+            Self::EarlierLoop => {
+                let lock = client.lock("invoices");
+                let run = run_every_slot(&lock, &invoices);
+                if let Some(result) = stop.run_until_cancelled(run).await {
+                    return result;
+                }
+            }
+        }
+        pending().await
+    }
+}
 
 /// Calls `fault` within a write of the first host, and returns once every invoice is marked.
-/// `stop_first` drops the loop of that host.
 async fn run_through(
+    program: Program,
     stop_first: &CancellationToken,
     fault: impl AsyncFnOnce(&Arc<Ledger>, &[Client]) -> Result<()>,
 ) -> Result<Effects> {
     let (hosts, ledger) = (hosts().await?, Ledger::new(BATCH));
-    let run = async |client: &Client, host| {
-        run_every_slot(&client.lock("invoices"), &ledger.open(host)).await
-    };
-    let first = stop_first.run_until_cancelled(run(&hosts[0], Host::First));
+    let first = program.run(&hosts[0], ledger.open(Host::First), stop_first);
     let second = async {
         until(|| ledger.is_paused()).await;
-        run(&hosts[1], Host::Second).await
+        program
+            .run(
+                &hosts[1],
+                ledger.open(Host::Second),
+                &CancellationToken::new(),
+            )
+            .await
     };
     let test = async {
         until(|| ledger.is_paused()).await;
@@ -54,7 +105,7 @@ async fn run_through(
         Ok(ledger.effects())
     };
     tokio::select! {
-        Some(result) = first => bail!("the first runner has ended: {result:?}"),
+        result = first => bail!("the first runner has ended: {result:?}"),
         result = second => bail!("the second runner has ended: {result:?}"),
         effects = timeout(SCENARIO_LIMIT, test) => effects?,
     }
@@ -69,15 +120,19 @@ async fn database_outage_repeats_one_invoice() -> Result<()> {
         ledger.set_down(false);
         Ok(())
     };
-    assert_eq!(
-        run_through(&CancellationToken::new(), outage).await?.repeated,
-        1
-    );
+    for program in Program::ALL {
+        let effects = run_through(program, &CancellationToken::new(), outage).await?;
+        assert_eq!(effects.repeated, 1, "{program:?}");
+    }
     Ok(())
 }
 
 #[test]
 fn each_failure_repeats_at_most_one_invoice() {
+    Program::ALL.into_iter().for_each(check_each_failure);
+}
+
+fn check_each_failure(program: Program) {
     run_each(&Failure::ALL, async |failure| {
         pause();
         let stop_first = CancellationToken::new();
@@ -102,12 +157,13 @@ fn each_failure_repeats_at_most_one_invoice() {
             }
             Ok(())
         };
-        let effects = run_through(&stop_first, inject).await?;
+        let effects = run_through(program, &stop_first, inject).await?;
         assert_eq!(
             effects.repeated,
-            usize::from(failure != Failure::CallerHangsUp)
+            usize::from(failure != Failure::CallerHangsUp),
+            "{program:?}"
         );
-        assert!(effects.has_second_run);
+        assert!(effects.has_second_run, "{program:?}");
         Ok(())
     });
 }
@@ -123,9 +179,30 @@ async fn backend_outage_repeats_nothing() -> Result<()> {
         links.iter().for_each(|link| link.end_outage());
         Ok(())
     };
-    assert_eq!(
-        run_through(&CancellationToken::new(), outage).await?.repeated,
-        0
-    );
+    for program in Program::ALL {
+        let effects = run_through(program, &CancellationToken::new(), outage).await?;
+        assert_eq!(effects.repeated, 0, "{program:?}");
+    }
+    Ok(())
+}
+
+/// The guide's own long job, under the guide's `shut_down`.
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_a_long_job_between_two_writes() -> Result<()> {
+    let (hosts, ledger) = (hosts().await?, Ledger::new(BATCH));
+    let first = taught::schedule_invoices(&hosts[0], ledger.open(Host::First))?;
+    timeout(Duration::from_secs(3700), until(|| ledger.is_paused())).await?;
+    let _second = taught::schedule_invoices(&hosts[1], ledger.open(Host::Second))?;
+    tokio::join!(shut_down(hosts[0].clone(), first), async {
+        sleep(STEP_LIMIT).await;
+        ledger.resume();
+    });
+    timeout(LEASE / 2, until(|| ledger.effects().missing == 0)).await?;
+    let continued = Effects {
+        by_first_host: BEFORE_FAULT + 1,
+        has_second_run: true,
+        ..Effects::default()
+    };
+    assert_eq!(ledger.effects(), continued);
     Ok(())
 }
