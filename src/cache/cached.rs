@@ -64,7 +64,7 @@ impl RwLock {
 }
 
 impl<T> Cached<T> {
-    fn new(entry: Arc<LockEntry>) -> Self {
+    pub(crate) fn new(entry: Arc<LockEntry>) -> Self {
         Self {
             core: Core::new(Locks::Single(entry), Arc::default(), 1, None),
             options: Options::default(),
