@@ -9,7 +9,7 @@ mod config;
 mod config_file;
 mod connect;
 mod faults;
-#[cfg(feature = "driver")]
+#[cfg(any(feature = "fred", feature = "redis"))]
 mod import;
 mod settings;
 
@@ -24,9 +24,11 @@ pub use config::Config;
 pub use connect::Connect;
 pub use faults::Faults;
 
+use crate::cache::Cache;
 use crate::engine::{LockTable, Session, bound_name, release_unused};
 use crate::error::LockError;
-use crate::locks::{Cache, Detached, Election, Fenced, Guard, Lock, RwLock, validate};
+use crate::jobs::Election;
+use crate::locks::{Detached, Fenced, Guard, Lock, RwLock, validate};
 use crate::protocol::{Kind, LockInfo, Operation, Request};
 use crate::runtime::with_timers;
 
@@ -244,7 +246,11 @@ impl Client {
     /// After cancellation or [`LockError::Unavailable`], the lock is either still detached or
     /// released. Calling this again tells which.
     pub async fn resume(&self, handle: &Detached) -> Result<Guard, LockError> {
-        handle.resume(&self.table).await
+        let guard = handle.resume(&self.table).await?;
+        if let Some(ticket) = handle.fair_ticket() {
+            self.election(guard.name()).continue_term(ticket, &guard).await?;
+        }
+        Ok(guard)
     }
 
     /// Lists the holders and waiters of the locks that match `pattern`, sorted by name.

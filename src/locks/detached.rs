@@ -8,12 +8,11 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
-use super::election::Election;
 use super::guard::{Guard, PerName, commit_kept};
 use super::lock::Lock;
 use super::validate;
 use crate::engine::{
-    self, Acquire, Complete, GuardView, KeptName, LockTable, MAX_CONCURRENT_REQUESTS,
+    self, Acquire, Complete, GuardView, KeptName, LockOptions, LockTable, MAX_CONCURRENT_REQUESTS,
 };
 use crate::error::{LockError, quote};
 use crate::protocol::{Feature, Kind, TicketId, TicketTags};
@@ -89,7 +88,7 @@ impl Guard {
         }
         let (view, token) = (self.parts[0].view().clone(), self.token());
         let (permits, lease) = (view.permits(), view.lease());
-        // A name is renewed until its turn comes.
+        // A name is renewed until its request is sent.
         let parts: Vec<_> = self.parts.into_iter().map(|part| part.detach(time)).collect();
         let detach = stream::iter(parts).buffered(MAX_CONCURRENT_REQUESTS).collect::<Vec<_>>();
         let kept = commit_kept(with_timers(pin!(detach)).await.into_iter())?;
@@ -132,22 +131,38 @@ impl Detached {
         let mut entries: PerName<_> = names.iter().map(|name| name.entry.clone()).collect();
         entries.sort_by(|left, right| left.name.cmp(&right.name));
         let mut lock = Lock::new(self.kind, entries.clone());
-        lock.options.lease = self.lease_ms.map(Duration::from_millis);
-        lock.options.tags.label = names.first().and_then(|it| TicketTags::of(&it.ticket).label);
-        if self.kind.is_semaphore() {
-            lock.options.weight = self.permits;
-        }
+        lock.options = LockOptions {
+            kind: self.kind,
+            weight: if self.kind.is_semaphore() {
+                self.permits
+            } else {
+                1
+            },
+            lease: self.lease_ms.map(Duration::from_millis),
+            tags: TicketTags {
+                label: names.first().and_then(|it| TicketTags::of(&it.ticket).label),
+                is_fair: self.kind == Kind::Fair,
+                is_for_cache: false,
+            },
+            // The handle does not store these.
+            is_dedicated: false,
+            max_hold: None,
+            on_wait: None,
+        };
         lock.validate()?;
 
         let resume = engine::resume(Acquire::new(&lock.options), &names, self.token);
         let Complete { parts, token } = with_timers(pin!(resume)).await?;
         lock.ensure_admitted()?;
-        let guard = Guard::new(parts.into(), entries, token);
-        if let (Kind::Fair, [name]) = (self.kind, &*names) {
-            let election = Election::new(name.entry.clone());
-            election.continue_term(&name.ticket, &guard).await?;
+        Ok(Guard::new(parts.into(), entries, token))
+    }
+
+    /// Returns the kept ticket, if this is a fair lock on one name, as a leader's is.
+    pub(crate) fn fair_ticket(&self) -> Option<&str> {
+        match (self.kind, &*self.holds) {
+            (Kind::Fair, [hold]) => Some(&hold.ticket),
+            _ => None,
         }
-        Ok(guard)
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::engine::{LockOptions, MAX_STORED_NAME_BYTES, Session};
 use crate::error::LockError;
 use crate::owner::Owner;
-use crate::protocol::{ALL_PERMITS, Feature, Kind, MAX_LEASE, MIN_LEASE};
+use crate::protocol::{ALL_PERMITS, Feature, Kind, MAX_LEASE, MIN_LEASE, TicketTags};
 
 const MAX_NAME_BYTES: usize = 512;
 pub const MAX_NAMES: usize = 65_536;
@@ -76,7 +76,22 @@ pub fn cache_key(name: &str, key: &str) -> Result<(), LockError> {
 }
 
 pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError> {
-    if let Some(lease) = options.lease.filter(|lease| *lease != session.config.lease) {
+    let LockOptions {
+        kind,
+        weight,
+        lease,
+        tags:
+            TicketTags {
+                is_fair,
+                label: _,
+                is_for_cache: _,
+            },
+        // Every backend accepts any value of these.
+        is_dedicated: _,
+        max_hold: _,
+        on_wait: _,
+    } = *options;
+    if let Some(lease) = lease.filter(|lease| *lease != session.config.lease) {
         if !(MIN_LEASE..=MAX_LEASE).contains(&lease) {
             return Err(LockError::Refused(format!(
                 "invalid lease {lease:?}: expected 1 s to 24 h"
@@ -84,10 +99,10 @@ pub fn options(options: &LockOptions, session: &Session) -> Result<(), LockError
         }
         session.capabilities().require(Feature::PerLockLeases)?;
     }
-    if options.tags.is_fair && options.kind.is_read_write() {
+    if is_fair && kind.is_read_write() {
         session.capabilities().require(Feature::FairRwLocks)?;
     }
-    match (options.kind, options.weight) {
+    match (kind, weight) {
         (Kind::Semaphore { limit }, weight) => semaphore(limit, weight, session),
         (_, 1) => Ok(()),
         (_, weight) => Err(LockError::Refused(misplaced_weight(weight))),

@@ -4,17 +4,19 @@
 //! on the waiting client's channel. Commands and messages share one RESP3 connection per server.
 //! A command is sent when its future is first polled, and is never resent: the engine retries.
 //!
-//! Start with [`RedisBackend`]. A request passes through `batch`, `router`, `connection` and `driver`,
-//! and a message returns through `inbox`.
+//! Start with [`RedisBackend`]. A request passes through `batch`, `router`, `connection`, `raw` and
+//! `driver`, and a message returns through `inbox`.
 //!
 //! | Modules | Job |
 //! |---|---|
 //! | `batch` | Combines concurrent lock requests into one script call |
 //! | `router` | Chooses the server for a key |
 //! | `connection` | Validates a server, checks its health, and reconnects |
+//! | `raw` | One socket's timeouts and replication waits |
 //! | `driver` | Adapts the `redis` or `fred` crate |
 //! | `inbox` | Turns messages into protocol events |
 //! | `cluster` | The slot map, and subscriptions to shard channels |
+//! | `contended` | Moves the messages of contended locks to those channels |
 //! | `sentinel` | Finds the primary |
 //! | `polling` | The mode for servers that shard pub/sub |
 //! | `receipts` | Whether the ACL admits receipts, and their removal |
@@ -32,6 +34,7 @@ mod capabilities;
 pub mod cluster;
 pub mod config;
 pub mod connection;
+mod contended;
 mod diagnose;
 mod driver;
 pub mod error;
@@ -42,6 +45,7 @@ pub mod keys;
 mod lineage;
 mod lock_script;
 mod polling;
+mod raw;
 mod receipts;
 pub mod router;
 pub mod scripts;
@@ -62,9 +66,9 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use self::batch::{Batcher, Executor, LockCommand, OperationNames};
 use self::capabilities::{Deployment, Setup, Wakeups};
-use self::cluster::contended::Subscriber;
 use self::config::{Discovery, ServerConfig};
 use self::connection::Listener;
+use self::contended::Subscriber;
 use self::inbox::Inbox;
 use self::keys::Keys;
 use self::polling::Polling;
@@ -219,6 +223,25 @@ impl RedisBackend {
         self.batcher.flush().await?;
         inspect::inspect(&self.router, &self.keys, selection).await
     }
+
+    /// Enables polling if the server shards `PUBLISH`. `name` must be unused.
+    async fn detect_polling(&self, name: &str) -> Result<()> {
+        if self.polling.is_decided() {
+            return Ok(());
+        }
+        let (key, channel) = ([self.keys.lock(name)], self.keys.channel(name));
+        let call = ScriptCall::new(&scripts::DETECT_SHARDING, &key, &[&channel]);
+        let reply = self.router.eval_boxed(&call).await?;
+        self.polling.decide(reply.concat() == "sharded");
+        if self.polling.is_enabled() {
+            tracing::info!(
+                target: "lockwright::backend::redis::ping",
+                "the server shards PUBLISH, so waiters poll"
+            );
+            self.router.preload(&scripts::POLLING_LOCK).await;
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -264,7 +287,7 @@ impl Backend for RedisBackend {
         let name = router::reachable_name(&self.router, |name| self.keys.lock(name), client_id);
         let request = Request::for_ticket(&name, &format!("{client_id}:0"));
         let revoke = self.call(Operation::Revoke, &request);
-        let detect = polling::detect(&self.router, &self.keys, &name, &self.polling);
+        let detect = self.detect_polling(&name);
         let (revoked, detected) = tokio::join!(biased; revoke, detect);
         revoked.and(detected)
     }
@@ -293,7 +316,7 @@ impl Backend for RedisBackend {
         if let Router::Single(connection) = &*self.router
             && connection.lineage().needs_check()
         {
-            connection.probe();
+            connection.check_health();
         }
     }
 
@@ -306,8 +329,8 @@ impl Backend for RedisBackend {
         }
     }
 
-    fn probe(&self) {
-        self.router.probe();
+    fn check_health(&self) {
+        self.router.check_health();
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {

@@ -1,18 +1,16 @@
 //! The fenced jobs of a pool run together only if each fences a lock of its own.
 
-use anyhow::ensure;
 use futures_util::future::try_join_all;
 use lockwright::Held;
 use support::database::{Servers, connect};
 use tokio::time::timeout;
-use tokio_postgres::Transaction;
 
 use super::fleet::Fleet;
 use super::queue::NO_LIMIT;
 use super::*;
+use crate::writing_by_hand::postgres::program::fence;
 
 extracted!("docs/recipes.md", run_in_pool);
-extracted!("docs/writing-by-hand.md", fence);
 
 /// Its connection has no timeouts, so that it waits for as long as the test needs.
 async fn write(database_url: String, held: Held) -> Result<()> {

@@ -7,13 +7,11 @@
 //! | [`supervisor`], [`health`] | Connect, check the server's health, and reconnect |
 //! | [`handshake`] | Checks that a server can store locks, and has the scripts |
 //! | [`reauthenticate`] | Replaces the credentials before they expire |
-//! | [`raw`] | One socket's timeouts and replication waits |
-//! | [`endpoint`] | The resolved address of one socket |
+//! | [`cluster_state`] | Asks a node whether the cluster is down |
 
-pub mod endpoint;
+mod cluster_state;
 mod handshake;
 mod health;
-pub mod raw;
 mod reauthenticate;
 mod supervisor;
 
@@ -30,11 +28,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use self::handshake::Loading;
-use self::raw::RawConnection;
 use self::supervisor::Supervisor;
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Message;
 use super::lineage::Lineage;
+use super::raw::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
 use crate::protocol::{
@@ -111,7 +109,7 @@ pub struct Connection {
     address: Address,
     state: watch::Receiver<State>,
     generation: Arc<AtomicU64>,
-    probe_requested: Arc<Notify>,
+    health_check_requested: Arc<Notify>,
     has_refused_slot: Arc<AtomicBool>,
     history: Arc<ConnectionHistory>,
     lineage: Arc<Mutex<Lineage>>,
@@ -161,7 +159,7 @@ impl Connection {
             None => (channel, Loading::IfMissing),
         };
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
-        let probe_requested = Arc::new(Notify::new());
+        let health_check_requested = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
         let has_refused_slot = Arc::<AtomicBool>::default();
         let history = Arc::new(match channel {
@@ -178,14 +176,14 @@ impl Connection {
             listener,
             state: sender,
             generation: generation.clone(),
-            probe_requested: probe_requested.clone(),
+            health_check_requested: health_check_requested.clone(),
         };
         let close_signal = config.close_signal.clone();
         Self {
             address: config.address.clone(),
             state,
             generation,
-            probe_requested,
+            health_check_requested,
             has_refused_slot,
             history,
             lineage: supervisor.lineage.clone(),
@@ -230,7 +228,7 @@ impl Connection {
             self.confirm_replication(&socket, command, reply).boxed().await
         });
         let result = raw.while_responsive(request).await.unwrap_or_else(|| {
-            self.probe();
+            self.check_health();
             Err(BackendError::transient("request timed out"))
         });
         let result = result.map_err(|error| error.at(&raw.address));
@@ -317,8 +315,8 @@ impl Connection {
     }
 
     /// Triggers a health check.
-    pub fn probe(&self) {
-        self.probe_requested.notify_one();
+    pub fn check_health(&self) {
+        self.health_check_requested.notify_one();
     }
 
     pub fn is_connected(&self) -> bool {

@@ -14,22 +14,22 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::cluster_state;
 use super::handshake::{self, Loading};
 use super::health::{Health, HealthCheck};
-use super::raw::RawConnection;
 use super::reauthenticate::keep_authenticated;
 use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
-use crate::backend::redis::cluster;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
 use crate::backend::redis::error::{CLUSTER_DOWN, SLOT_NOT_SERVED};
 use crate::backend::redis::lineage::{Lineage, Replication};
+use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::sentinel::Sentinels;
 use crate::protocol::{BackendError, Result};
 use crate::sync::MutexExt;
 
-/// How often the server's role is checked, unless a probe comes first.
+/// How often the server's role is checked, unless a check is requested sooner.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// How often to retry a subscription that a full server has refused.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) struct Supervisor {
     pub listener: Listener,
     pub state: watch::Sender<State>,
     pub generation: Arc<AtomicU64>,
-    pub probe_requested: Arc<Notify>,
+    pub health_check_requested: Arc<Notify>,
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
     pub lineage: Arc<Mutex<Lineage>>,
@@ -185,7 +185,7 @@ impl Supervisor {
         };
         let mut backoff = config.policy.backoff();
         loop {
-            match raw.while_responsive(pin!(cluster::state::is_down(raw, key))).await {
+            match raw.while_responsive(pin!(cluster_state::is_down(raw, key))).await {
                 Some(Ok(true)) => {}
                 Some(Err(error @ BackendError::Transient(_))) => return Err(error),
                 // If the server refuses the question, the next request has to find out.
@@ -225,7 +225,11 @@ impl Supervisor {
         let initial_round_trip = raw.round_trip_time();
         config.policy.observe_round_trip(initial_round_trip);
         loop {
-            let _ = timeout(HEALTH_CHECK_INTERVAL, self.probe_requested.notified()).await;
+            let _ = timeout(
+                HEALTH_CHECK_INTERVAL,
+                self.health_check_requested.notified(),
+            )
+            .await;
             let sent_at = Instant::now();
             let mut request = pin!(check.run());
             let Some(health) = raw.while_responsive(request.as_mut()).await else {
@@ -250,7 +254,7 @@ impl Supervisor {
                     return timed_out;
                 }
                 self.publish_socket(socket);
-                self.probe_requested.notify_one();
+                self.health_check_requested.notify_one();
                 continue;
             };
             config.policy.observe_round_trip(sent_at.elapsed());

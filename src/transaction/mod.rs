@@ -1,0 +1,23 @@
+//! A PostgreSQL transaction under a lock.
+//!
+//! `methods.rs` has the public methods, and what they refuse. [`mod@run`] follows one transaction from the
+//! grant to the release, [`steps`] has its requests to the database, and [`fence`] their SQL. They reach
+//! the database through a [`pool::Driver`], which is a pool of sqlx or an application's [`adapter`].
+
+mod adapter;
+mod fence;
+mod invalidate;
+mod pool;
+mod run;
+#[cfg(any(feature = "sqlx-postgres-0_8", feature = "sqlx-postgres-0_9"))]
+mod sqlx;
+mod steps;
+mod table;
+mod uncancellable;
+
+pub use self::adapter::{Adapter, Transaction};
+pub use self::invalidate::is_invalidated;
+pub(crate) use self::pool::Settings;
+pub use self::pool::{FencedPool, TransactionPool};
+pub use self::run::run;
+pub use self::table::Table;
