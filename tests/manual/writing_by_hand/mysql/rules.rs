@@ -132,21 +132,3 @@ async fn truncate_commits_and_ends_the_fence_unlike_delete() -> Result<()> {
     begin_fenced(&host, "a", 2).await?.commit().await?;
     Ok(tx.rollback().await?)
 }
-
-#[tokio::test]
-#[ignore = "needs MariaDB"]
-async fn handler_that_borrows_books_a_seat_once() -> Result<()> {
-    let (mut parcel, Host { client, pool, .. }) = start().await?;
-    parcel
-        .admin
-        .execute("CREATE TABLE booking (seat BIGINT, customer BIGINT)")
-        .await;
-    for (customer, status) in [(1, 200), (2, 409), (1, 200)] {
-        assert_eq!(book(&client, &pool, 7, customer).await?, status);
-    }
-    assert_eq!(
-        parcel.admin.get::<i64>("SELECT count(*) FROM booking").await,
-        1
-    );
-    Ok(())
-}

@@ -22,14 +22,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockwright::{Client, Held, KeyedCache, LockError};
 use program::{SET_LIMITS, WRITE_LIMIT, fence, mark_shipped, run_oldest, ship};
-use seats::insert_booking;
-use tokio::time::timeout;
+use seats::log_failure;
 use tokio_postgres::Transaction;
 use tokio_util::task::TaskTracker;
 
-use super::{Form, begin, finish_writes, invalidate, log_failure, serve_with_guards};
-
-extracted!("docs/writing-by-hand.md", book);
+use super::{Form, begin, finish_writes, invalidate};
 
 fn create_pool(url: &str) -> Result<Pool> {
     Ok(Pool::builder(Manager::new(url.parse()?, tokio_postgres::NoTls)).build()?)

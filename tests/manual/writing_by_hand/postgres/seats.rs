@@ -1,12 +1,46 @@
-//! The service of "Handlers that borrow", with the parts that the page leaves to its reader.
+//! A service around the middleware of "Handlers that borrow", as the page taught it until 0.1.11.
 
 use axum::extract::Path;
 use axum::routing::put;
+use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 use super::*;
 use crate::web_services::deployment::{Host, ROUTE};
 
-pub async fn insert_booking(
+async fn book(client: &Client, pool: &Pool, seat: i64, customer: i64) -> Result<StatusCode> {
+    let lock = client.lock(format!("seat:{seat}"));
+    let guard = match lock.timeout(Duration::from_secs(2)).fail_fast().await {
+        Err(error) if error.is_retryable() => return Ok(StatusCode::SERVICE_UNAVAILABLE),
+        acquired => acquired?,
+    };
+    let booking = insert_booking(pool, guard.name(), guard.token(), seat, customer);
+    let status = timeout(WRITE_LIMIT, booking).await??;
+    guard.unlock().await?;
+    Ok(status)
+}
+
+pub fn log_failure(error: anyhow::Error) -> StatusCode {
+    tracing::error!("a write has failed: {error:#}");
+    StatusCode::INTERNAL_SERVER_ERROR
+}
+
+async fn serve_with_guards(
+    routes: Router,
+    client: Client,
+    listener: TcpListener,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> Result<()> {
+    let tasks = TaskTracker::new();
+    let router = routes.layer(from_fn_with_state(tasks.clone(), finish_writes));
+    let served = axum::serve(listener, router).with_graceful_shutdown(stop).await;
+    tasks.close();
+    tasks.wait().await; // first, because `close` does not wait for a guard
+    client.close().await;
+    Ok(served?)
+}
+
+async fn insert_booking(
     pool: &Pool,
     lock_name: &str,
     token: i64,
