@@ -18,6 +18,8 @@ pub use self::failure::Failure;
 pub use self::queue::Queue;
 pub use self::schedule::Schedule;
 pub use self::scheduled::Scheduled;
+#[cfg(doc)]
+use crate::locks::Lock;
 
 /// This host's part in a job of [`Lock::spawn_every`], [`Lock::spawn_at`] or [`Lock::spawn_loop`].
 ///
@@ -38,8 +40,8 @@ pub use self::scheduled::Scheduled;
 /// | If | Then |
 /// |---|---|
 /// | The job fails or panics | The runner logs the error with its causes, and retries after a pause |
-/// | The backend is unavailable, or refuses the lock | The same. The runner's own wait ignores the lock's [`timeout`](crate::Lock::timeout) |
-/// | The lock is lost, or [`max_hold`](crate::Lock::max_hold) passes | The job is cancelled, and retried |
+/// | The backend is unavailable, or refuses the lock | The same. The runner's own wait ignores the lock's [`timeout`](Lock::timeout) |
+/// | The lock is lost, or [`max_hold`](Lock::max_hold) passes | The job is cancelled, and retried |
 /// | The job hangs | It keeps the lock, so no host runs the job. Set `max_hold` to end it |
 /// | The host crashes | Another host runs the job within a lease |
 ///
@@ -55,7 +57,7 @@ pub use self::scheduled::Scheduled;
 /// | A running job that | Ends |
 /// |---|---|
 /// | Finishes within the timeout | Normally. Its time is recorded, so no host repeats it |
-/// | Takes longer, and makes each write with [`transaction`](crate::Lock::transaction) or [`call_to_completion`](crate::Lock::call_to_completion) | Between two writes, because `close` refuses its next lock. Return that error, and another host continues the job |
+/// | Takes longer, and makes each write with [`transaction`](Lock::transaction) or [`call_to_completion`](Lock::call_to_completion) | Between two writes, because `close` refuses its next lock. Return that error, and another host continues the job |
 /// | Takes longer, and writes in any other way | At any point, when `close` gives up after `unavailable_after`. Another host repeats it within a lease |
 ///
 /// The host that continues a scheduled job runs the latest time, which can be a later one. So do not
