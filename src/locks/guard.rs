@@ -233,9 +233,10 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// * [`LockError::Lost`] if the lock was already lost, or the reply takes longer than `time`.
-    /// * [`LockError::Unavailable`] if another guard shares the hold, and the backend could not be
-    ///   reached to keep a second one, or too few Redlock servers granted it. This guard is released.
+    /// * [`LockError::Lost`] if the lock was already lost, or the reply takes longer than `time`. Also
+    ///   if another guard shares the hold, and too few Redlock servers grant a second one to keep.
+    /// * [`LockError::Unavailable`] if the backend could not be reached for that second hold. This guard
+    ///   is released.
     /// * [`LockError::Refused`] on ZooKeeper, where no lock outlives its session, and on etcd for
     ///   a shared read lock while a writer is waiting. The lock is released.
     ///

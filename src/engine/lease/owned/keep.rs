@@ -20,7 +20,7 @@ use crate::engine::session::Session;
 use crate::engine::session::renewal::renew_one;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::ticket::{PinnedTicket, Ticket};
-use crate::error::{LockError, LossReason, quote};
+use crate::error::{LockError, LossReason};
 use crate::protocol::{
     BackendError, Grant, Kind, MAX_LEASE, Operation, Reply, Request, TicketTags,
 };
@@ -136,8 +136,7 @@ impl OwnedTicket {
                     // A free lock is granted too, so check that there was a hold to re-enter.
                     let renewed =
                         session.with_retry(|_| renew_one(session, original, None)).await?;
-                    renewed.ok_or(LockError::Lost)?;
-                    return token.map(|_| duplicate).ok_or_else(|| not_granted(&request.lock));
+                    return token.and(renewed).map(|_| duplicate).ok_or(LockError::Lost);
                 }
                 Err(error @ (LockError::Deadlock | LockError::Refused(_))) => return Err(error),
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -161,15 +160,6 @@ impl OwnedTicket {
             _ => Err(LockError::Lost),
         }
     }
-}
-
-/// Returns the error for a second hold that was refused, although the first is intact. On Redlock, a
-/// server that lacks the first can refuse while another is away.
-fn not_granted(name: &str) -> LockError {
-    LockError::Unavailable(format!(
-        "too few servers have granted a second hold on lock {}, whose first hold is intact",
-        quote(name)
-    ))
 }
 
 /// Returns the grant and the time at which its request was sent.

@@ -1,7 +1,7 @@
 //! A downgrade or `keep_for` that needs a second hold, which too few servers grant.
 
 use client_support::clients::wait_for_all_servers;
-use lockwright::{Client, Guard, LockError, WithError};
+use lockwright::{Client, Guard, LockError};
 use support::proxy::{Fault, Proxy};
 use support::time::eventually;
 
@@ -43,22 +43,19 @@ async fn refused_downgrade_is_no_loss() -> Result {
     .await
 }
 
+/// The work has finished, so a loop on `is_retryable` must not repeat it.
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn refused_keep_of_a_reentry_is_no_loss() -> Result {
+async fn refused_keep_of_a_reentry_is_not_retryable() -> Result {
     with_refused_reentries(async |writer, guard, _| {
         guard
             .call(async |held| {
                 let reentry =
-                    writer.rw_lock("a").write().with(async |held| held.keep_for(SECOND)).await;
-                let is_unavailable = matches!(
-                    reentry,
-                    Err(WithError::NotKept {
-                        error: LockError::Unavailable(_),
-                        ..
-                    })
+                    writer.rw_lock("a").write().call(async |held| held.keep_for(SECOND)).await;
+                assert!(
+                    matches!(reentry, Err(LockError::Interrupted { .. })),
+                    "{reentry:?}"
                 );
-                assert!(is_unavailable, "{reentry:?}");
                 assert!(held.is_held());
                 Ok(())
             })
