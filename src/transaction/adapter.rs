@@ -15,7 +15,7 @@ use super::uncancellable::Uncancellable;
 /// Lets [`Lock::transaction`](crate::Lock::transaction) use any asynchronous PostgreSQL library.
 ///
 /// Implement it for a wrapper of your pool, and pass a reference to that wrapper, or to a [`FencedPool`]
-/// of it. The work then receives a [`Transaction`], which dereferences to the library's own. It needs no
+/// of it. The work then receives an [`AdapterTransaction`], which dereferences to the library's own. It needs no
 /// Cargo feature, but it does need [the fence's table](crate::Lock::transaction). It does not work with
 /// MySQL.
 ///
@@ -78,7 +78,7 @@ use super::uncancellable::Uncancellable;
 /// | Message | Remedy |
 /// |---|---|
 /// | `only traits defined in the current crate can be implemented` | Wrap the pool in a struct of your own |
-/// | A trait of the library is not implemented for `Transaction<Db>` | Pass `&**tx` or `&mut **tx`, which is the adapter's [`Transaction`](Self::Transaction). If that wraps the library's type, add one `*` for each wrapper |
+/// | A trait of the library is not implemented for `Transaction<Db>` | Pass `&**tx` or `&mut **tx`, which is the adapter's [`AdapterTransaction`](Self::Transaction). If that wraps the library's type, add one `*` for each wrapper |
 /// | `cannot borrow data in dereference` at `tx.transaction()` of tokio-postgres | Send `SAVEPOINT` instead. Do not implement `DerefMut`, with which the work could commit the outer transaction |
 /// | `type annotations needed` at the closure | Write `async \|tx\| { .. }`, and not `\|tx\| async { .. }` |
 /// | `From<_>` is not implemented for the work's error | It needs both `From<LockError>` and `From` of the adapter's [`Error`](Self::Error) |
@@ -173,11 +173,11 @@ pub trait Adapter: Clone + Send + Sync + 'static {
 /// The open transaction that the work of [`Lock::transaction`](crate::Lock::transaction) receives from an
 /// [`Adapter`].
 ///
-/// It dereferences to the adapter's [`Transaction`](Adapter::Transaction), so the work can call that type's
+/// It dereferences to the adapter's [`AdapterTransaction`](Adapter::Transaction), so the work can call that type's
 /// methods on `tx`. Where the library expects the type itself, pass `&**tx` or `&mut **tx`.
 // The work could receive that type directly, but if it names a lifetime, even `'static`, the compiler
 // cannot prove that the work's future is `Send`.
-pub struct Transaction<A: Adapter> {
+pub struct AdapterTransaction<A: Adapter> {
     /// Taken by the commit or the rollback.
     open: Option<A::Transaction>,
     runtime: Handle,
@@ -188,7 +188,7 @@ impl<A: Adapter> Sealed for A {}
 
 #[diagnostic::do_not_recommend]
 impl<A: Adapter> TransactionPool for A {
-    type Transaction<'c> = Transaction<A>;
+    type Transaction<'c> = AdapterTransaction<A>;
     type Error = A::Error;
     type Driver = Self;
 
@@ -201,13 +201,13 @@ impl<A: Adapter> TransactionPool for A {
 }
 
 impl<A: Adapter> Driver for A {
-    type Transaction = Transaction<A>;
+    type Transaction = AdapterTransaction<A>;
     type Error = A::Error;
 
     const IS_ADAPTER: bool = true;
 
-    async fn begin(&self) -> Result<Transaction<A>, A::Error> {
-        Ok(Transaction {
+    async fn begin(&self) -> Result<AdapterTransaction<A>, A::Error> {
+        Ok(AdapterTransaction {
             open: Some(Adapter::begin(self).await?),
             runtime: Handle::current(),
             span: Span::current(),
@@ -215,19 +215,19 @@ impl<A: Adapter> Driver for A {
     }
 
     /// The library passes these values as it does the application's own.
-    fn can_prepare(_: &Transaction<A>) -> bool {
+    fn can_prepare(_: &AdapterTransaction<A>) -> bool {
         true
     }
 
     async fn query(
-        transaction: &mut Transaction<A>,
+        transaction: &mut AdapterTransaction<A>,
         statement: Statement,
     ) -> Result<Vec<String>, A::Error> {
         let values = statement.parameters.unwrap_or_default();
         <A as Adapter>::query(transaction, statement.sql, values).await
     }
 
-    async fn commit(mut transaction: Transaction<A>) -> Result<(), A::Error> {
+    async fn commit(mut transaction: AdapterTransaction<A>) -> Result<(), A::Error> {
         let open = transaction.open.take().expect("the transaction is open");
         Uncancellable::new(<A as Adapter>::commit(open)).await
     }
@@ -237,7 +237,7 @@ impl<A: Adapter> Driver for A {
     }
 }
 
-impl<A: Adapter> Drop for Transaction<A> {
+impl<A: Adapter> Drop for AdapterTransaction<A> {
     fn drop(&mut self) {
         if let Some(open) = self.open.take() {
             // Called within the task, because a panic here could abort the process.
@@ -247,7 +247,7 @@ impl<A: Adapter> Drop for Transaction<A> {
     }
 }
 
-impl<A: Adapter> Deref for Transaction<A> {
+impl<A: Adapter> Deref for AdapterTransaction<A> {
     type Target = A::Transaction;
 
     fn deref(&self) -> &A::Transaction {
@@ -255,14 +255,14 @@ impl<A: Adapter> Deref for Transaction<A> {
     }
 }
 
-impl<A: Adapter> DerefMut for Transaction<A> {
+impl<A: Adapter> DerefMut for AdapterTransaction<A> {
     fn deref_mut(&mut self) -> &mut A::Transaction {
         self.open.as_mut().expect("the transaction is open")
     }
 }
 
-impl<A: Adapter> fmt::Debug for Transaction<A> {
+impl<A: Adapter> fmt::Debug for AdapterTransaction<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transaction").finish_non_exhaustive()
+        f.debug_struct("AdapterTransaction").finish_non_exhaustive()
     }
 }

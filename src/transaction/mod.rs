@@ -15,7 +15,7 @@ mod steps;
 mod table;
 mod uncancellable;
 
-pub use self::adapter::{Adapter, Transaction};
+pub use self::adapter::{Adapter, AdapterTransaction};
 pub use self::invalidate::is_invalidated;
 pub(crate) use self::pool::Settings;
 pub use self::pool::{FencedPool, TransactionPool};

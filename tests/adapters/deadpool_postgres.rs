@@ -17,14 +17,14 @@ mod library {
     use deadpool_postgres::tokio_postgres::{Client, NoTls};
     use deadpool_postgres::{Manager, PoolError};
     use futures_util::future::BoxFuture;
-    use lockwright::sql::Transaction;
+    use lockwright::sql::AdapterTransaction;
 
     use crate::example::Db;
     use crate::fixture::Abandoned;
 
     pub type Pool = Db;
-    pub type Tx<'c> = Transaction<Db>;
-    pub type Connection = Transaction<Db>;
+    pub type Tx<'c> = AdapterTransaction<Db>;
+    pub type Connection = AdapterTransaction<Db>;
 
     pub const HAS_SQLSTATE: bool = true;
     pub const ABANDONED: Abandoned = Abandoned::IsCommitted;

@@ -19,14 +19,14 @@ mod library {
     use diesel_async::pooled_connection::{AsyncDieselConnectionManager, deadpool};
     use diesel_async::{AsyncConnection, AsyncPgConnection, RunQueryDsl, SimpleAsyncConnection};
     use futures_util::future::BoxFuture;
-    use lockwright::sql::Transaction;
+    use lockwright::sql::AdapterTransaction;
 
     use crate::example::Db;
     use crate::fixture::Abandoned;
 
     pub type Pool = Db;
-    pub type Tx<'c> = Transaction<Db>;
-    pub type Connection = Transaction<Db>;
+    pub type Tx<'c> = AdapterTransaction<Db>;
+    pub type Connection = AdapterTransaction<Db>;
 
     pub const HAS_SQLSTATE: bool = false;
     pub const ABANDONED: Abandoned = Abandoned::FailsTheWrite;

@@ -14,7 +14,7 @@ use failures::{fixture, line};
 mod library {
     use anyhow::Result;
     use futures_util::future::BoxFuture;
-    use lockwright::sql::Transaction;
+    use lockwright::sql::AdapterTransaction;
     use sea_orm::{
         ConnectOptions, ConnectionTrait, Database, DbBackend, DbErr, SqlErr, Statement,
         TransactionTrait, Value,
@@ -24,8 +24,8 @@ mod library {
     use crate::fixture::Abandoned;
 
     pub type Pool = Db;
-    pub type Tx<'c> = Transaction<Db>;
-    pub type Connection = Transaction<Db>;
+    pub type Tx<'c> = AdapterTransaction<Db>;
+    pub type Connection = AdapterTransaction<Db>;
 
     pub const HAS_SQLSTATE: bool = true;
     pub const ABANDONED: Abandoned = Abandoned::IsRolledBack;

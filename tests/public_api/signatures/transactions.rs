@@ -120,3 +120,12 @@ macro_rules! series {
 
 series!("sqlx-postgres-0_8", sqlx_0_8);
 series!("sqlx-postgres-0_9", sqlx_0_9);
+
+/// A program can import everything from both crates, so `sql` must share no name with sqlx.
+#[cfg(feature = "sqlx-postgres-0_8")]
+mod beside_sqlx {
+    use lockwright::sql::*;
+    use sqlx_0_8::*;
+
+    fn _names(_: FencedPool<PgPool>, _: Transaction<'_, Postgres>) {}
+}
