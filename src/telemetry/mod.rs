@@ -11,7 +11,7 @@ mod throttled;
 mod window;
 
 use std::fmt::Display;
-use std::sync::{Once, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -162,17 +162,35 @@ pub fn commit_unreported(lock: &str, failure: &impl Display) {
     warn!(lock, %failure, "a commit has failed or is unknown, and its caller has gone");
 }
 
-/// Logs once in a process, since it would otherwise do so at every write.
-pub fn fence_is_off_the_path(lock: &str, table: &impl Display) {
-    static LOGGED: Once = Once::new();
-    LOGGED.call_once(|| {
-        warn!(
-            lock,
-            %table,
-            "the fence's table is not on the caller's search_path, so each write looks for it (name it \
-             with its schema, in FencedPool::table)"
-        );
-    });
+/// Warns once if the table of one client's fence depends on the caller's `search_path`.
+#[derive(Default)]
+pub struct FenceLog {
+    first_table: OnceLock<String>,
+    warned: OnceLock<()>,
+}
+
+impl FenceLog {
+    /// `table` has a database and a schema, and is what a name without a schema has meant.
+    pub fn resolved(&self, lock: &str, table: &str) {
+        fn without_schema(table: &str) -> [Option<&str>; 2] {
+            [table.split('.').next(), table.rsplit('.').next()]
+        }
+        let first = self.first_table.get_or_init(|| table.to_owned());
+        if first != table && without_schema(first) == without_schema(table) {
+            self.depends_on_path(lock, &table);
+        }
+    }
+
+    pub fn depends_on_path(&self, lock: &str, table: &impl Display) {
+        if self.warned.set(()).is_ok() {
+            warn!(
+                lock,
+                %table,
+                "the fence's table depends on the caller's search_path, and writes through different \
+                 tables do not fence each other (name one with its schema, in FencedPool::table)"
+            );
+        }
+    }
 }
 
 pub fn lookup_gave_way(lock: &str, held: &str) {

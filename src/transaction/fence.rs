@@ -46,7 +46,7 @@ pub struct Raised {
     pub id: u64,
     /// The table that was written, with its database and schema, as PostgreSQL quotes them. On another
     /// connection, the configured name could mean the table of another tenant.
-    table: String,
+    pub table: String,
 }
 
 /// The answer to [`Fence::outcome`].

@@ -15,7 +15,7 @@ use super::uncancellable::Uncancellable;
 use crate::error::{CommitDoubt, LockError, LossReason, RollbackCause, quote, with_causes};
 use crate::locks::Held;
 use crate::locks::to_completion::RETRY_INTERVAL;
-use crate::telemetry;
+use crate::telemetry::FenceLog;
 
 // SQLSTATEs.
 const UNDEFINED_TABLE: &str = "42P01";
@@ -55,7 +55,7 @@ pub enum Failure<E> {
 
 impl<D: Driver> Steps<D> {
     /// Begins the transaction, and fences it.
-    pub async fn open(&self, held: &Held) -> Result<Open<D>, Failure<D::Error>> {
+    pub async fn open(&self, held: &Held, log: &FenceLog) -> Result<Open<D>, Failure<D::Error>> {
         let mut fallback = None;
         let (transaction, rows, table) = loop {
             let table = fallback.as_ref().unwrap_or(&self.fence.table);
@@ -69,7 +69,8 @@ impl<D: Driver> Steps<D> {
             drop(transaction);
             if fallback.is_none() && D::sqlstate(&error).is_some_and(|it| it == UNDEFINED_TABLE) {
                 fallback = self.find_table_without_tenant().await.map_err(Failure::Database)?;
-                if fallback.is_some() {
+                if let Some(table) = &fallback {
+                    log.depends_on_path(&self.lock, table);
                     continue;
                 }
             }
@@ -81,6 +82,9 @@ impl<D: Driver> Steps<D> {
             let table = table.to_string();
             return Err(self.rolled_back(RollbackCause::Fenced { table }).into());
         };
+        if !table.has_schema() {
+            log.resolved(&self.lock, &raised.table);
+        }
         // This rejects a holder that was paused for so long that its successor's row has been pruned.
         if !held.is_held() {
             return Err(self.lock_lost(held.status().loss_reason()).into());
@@ -99,8 +103,7 @@ impl<D: Driver> Steps<D> {
         let Ok(Ok(rows)) = tokio::spawn(timeout(self.time_limit, ask)).await else {
             return Ok(None);
         };
-        let table = rows?.first().and_then(|name| Table::parse(name).ok());
-        Ok(table.inspect(|table| telemetry::fence_is_off_the_path(&self.lock, table)))
+        Ok(rows?.first().and_then(|name| Table::parse(name).ok()))
     }
 
     /// Fails if the work has ignored an error, after which `COMMIT` would silently roll back.

@@ -28,6 +28,10 @@ impl Table {
         })
     }
 
+    pub fn has_schema(&self) -> bool {
+        self.0.contains(r#"".""#)
+    }
+
     /// Returns the name as a string constant, which `standard_conforming_strings` does not affect.
     pub fn to_literal(&self) -> String {
         format!("E'{}'", self.0.replace('\\', r"\\").replace('\'', "''"))

@@ -5,6 +5,7 @@ use lockwright::LockError;
 use lockwright::sql::FencedPool;
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{PgConnection, PgPool, query, query_scalar};
+use support::logs;
 
 use crate::fixture::{Claim, Host, SECOND, World, sql};
 use crate::line::Fault;
@@ -105,6 +106,33 @@ async fn tenant_without_a_fence_uses_the_one_found_without_a_tenant() -> Result<
         "{error}"
     );
     assert_eq!(red_parcels(&world).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn fences_in_two_schemas_are_reported_once() -> Result<()> {
+    let world = World::new().await?;
+    world.sql(SCHEMAS).await?;
+    let _logs = logs::collect();
+    let warnings =
+        || logs::thread_lines().iter().filter(|it| it.contains("search_path, and")).count();
+    let pool = pool_with_hooks(&world.direct_url(), "search_path", current_tenant)?;
+    let pool = FencedPool::new(pool).time_limit(world.a.time_limit);
+
+    // A table that is named with its schema is a deliberate choice.
+    world.a.touch(world.a.client.lock("parcels")).await?;
+    add_red_parcel(
+        &world,
+        &pool.clone().table(format!("{RED}.lockwright_fence")),
+    )
+    .await?;
+    assert_eq!(warnings(), 0);
+
+    for _ in 0..2 {
+        add_red_parcel(&world, &pool).await?;
+        assert_eq!(warnings(), 1);
+    }
     Ok(())
 }
 

@@ -52,7 +52,7 @@ use crate::error::LockError;
 use crate::protocol::{
     Backend, BackendError, Capabilities, Cause, Kind, PendingReply, Request, Result, TicketTags,
 };
-use crate::telemetry::{FailureLog, SkipLog, TakeoverLog};
+use crate::telemetry::{FailureLog, FenceLog, SkipLog, TakeoverLog};
 
 pub struct SessionConfig {
     /// The unique prefix of this client's tickets.
@@ -81,6 +81,7 @@ pub struct Session {
     failures: FailureLog,
     pub takeovers: TakeoverLog,
     pub skips: SkipLog,
+    pub fences: FenceLog,
 }
 
 /// The work that a new session's background tasks receive.
@@ -114,6 +115,7 @@ impl Session {
             failures: FailureLog::default(),
             takeovers: TakeoverLog::default(),
             skips: SkipLog::default(),
+            fences: FenceLog::default(),
             backend,
             config,
         };
