@@ -78,7 +78,7 @@ use super::uncancellable::Uncancellable;
 /// | Message | Remedy |
 /// |---|---|
 /// | `only traits defined in the current crate can be implemented` | Wrap the pool in a struct of your own |
-/// | A trait of the library is not implemented for `Transaction<Db>` | Pass `&**tx` or `&mut **tx`, which is the adapter's [`AdapterTransaction`](Self::Transaction). If that wraps the library's type, add one `*` for each wrapper |
+/// | A trait of the library is not implemented for `AdapterTransaction<Db>` | Pass `&**tx` or `&mut **tx`, which is the adapter's [`Transaction`](Self::Transaction). If that wraps the library's type, add one `*` for each wrapper |
 /// | `cannot borrow data in dereference` at `tx.transaction()` of tokio-postgres | Send `SAVEPOINT` instead. Do not implement `DerefMut`, with which the work could commit the outer transaction |
 /// | `type annotations needed` at the closure | Write `async \|tx\| { .. }`, and not `\|tx\| async { .. }` |
 /// | `From<_>` is not implemented for the work's error | It needs both `From<LockError>` and `From` of the adapter's [`Error`](Self::Error) |
@@ -173,7 +173,7 @@ pub trait Adapter: Clone + Send + Sync + 'static {
 /// The open transaction that the work of [`Lock::transaction`](crate::Lock::transaction) receives from an
 /// [`Adapter`].
 ///
-/// It dereferences to the adapter's [`AdapterTransaction`](Adapter::Transaction), so the work can call that type's
+/// It dereferences to the adapter's [`Transaction`](Adapter::Transaction), so the work can call that type's
 /// methods on `tx`. Where the library expects the type itself, pass `&**tx` or `&mut **tx`.
 // The work could receive that type directly, but if it names a lifetime, even `'static`, the compiler
 // cannot prove that the work's future is `Send`.
