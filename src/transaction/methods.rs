@@ -6,6 +6,8 @@ use crate::engine::CallStack;
 use crate::error::{LockError, quote};
 use crate::locks::{Guard, Lock};
 use crate::protocol::Kind;
+#[cfg(doc)]
+use crate::transaction::{Adapter, FencedPool};
 use crate::transaction::{Settings, Table, TransactionPool, run};
 
 impl Lock {
@@ -78,7 +80,7 @@ impl Lock {
     ///
     /// A recursion passes the connection down, and can re-enter the lock with [`call`](Lock::call). It learns its
     /// keys late, so it [invalidates](crate::Cache::invalidate_everywhere) them instead of locking them. All levels
-    /// share one [time limit](crate::sql::FencedPool::time_limit), so raise that for a large tree:
+    /// share one [time limit](FencedPool::time_limit), so raise that for a large tree:
     ///
     /// ```
     /// # #[cfg(feature = "sqlx-postgres-0_8")] mod example {
@@ -143,7 +145,7 @@ impl Lock {
     /// * The call was dropped or ran out of time before it had a connection. A task then takes the connection,
     ///   and rolls back.
     /// * The fence's table is not on the caller's `search_path`. A task then looks for it on its own
-    ///   connection, at every write. To avoid that, [name the table](crate::sql::FencedPool::table) with its schema.
+    ///   connection, at every write. To avoid that, [name the table](FencedPool::table) with its schema.
     /// * The commit broke or is slow. A task then looks up its outcome in the table that the fence wrote,
     ///   whatever the connection's `search_path` is. If that connection cannot read the table, or a hook
     ///   panics, the result is [`CommitUnknown`](LockError::CommitUnknown).

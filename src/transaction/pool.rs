@@ -28,7 +28,7 @@ const DEFAULT_TABLE: &str = "lockwright_fence";
 )]
 pub trait TransactionPool: Sealed {
     /// The open transaction that the work receives: sqlx's `PgTransaction<'c>`, or an adapter's
-    /// [`Transaction`](super::Transaction).
+    /// [`AdapterTransaction`](super::AdapterTransaction).
     type Transaction<'c>;
     /// The database's error: `sqlx::Error`, or an adapter's [`Error`](super::Adapter::Error).
     type Error;

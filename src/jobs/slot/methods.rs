@@ -12,7 +12,7 @@ impl Lock {
     /// scheduled time `slot` or a later one, in any client. Otherwise returns `Ok(None)`.
     ///
     /// Every host passes the time that the job was scheduled for, not the time at which it started.
-    /// If the scheduler does not provide it, use [`current_slot`]. Times are compared in
+    /// If the scheduler does not provide it, use [`current_slot`](crate::current_slot). Times are compared in
     /// milliseconds. While one host runs the job, the others wait for the lock, and the next one
     /// takes over if the work fails or its host crashes.
     ///
