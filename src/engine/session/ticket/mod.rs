@@ -67,6 +67,8 @@ mod pinned;
 mod queries;
 mod role;
 mod state;
+#[cfg(test)]
+mod tests;
 mod transitions;
 
 use std::sync::{Mutex, OnceLock};
