@@ -125,3 +125,6 @@ impl Record {
 fn has_unchecked_loan(level: &Level) -> bool {
     level.loan.is_some_and(|loan| matches!(loan.phase, LoanPhase::Unchecked(_)))
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,43 +1,102 @@
-use super::*;
-use crate::protocol::{Grant, HANDOFF_LEASE, Kind};
+//! The rules that decide whether a lock is held, on one ticket without a backend.
+//!
+//! `scripts/tools/mutants` checks that these tests notice a change to any of those rules.
 
-fn new_ticket() -> Ticket {
-    let lease = Duration::from_secs(30);
-    let request = Request::new("lock".into(), "client:1".into(), Kind::Exclusive, 1, lease);
-    Ticket::new(request, 1, Instant::now)
+mod caches;
+mod grants;
+mod losses;
+mod renewals;
+mod sharing;
+mod waiting;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::{Instant, advance};
+
+use super::{Ticket, User};
+use crate::error::LossReason;
+use crate::protocol::{Grant, HANDOFF_LEASE, Kind, Request};
+use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+const MILLI: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const LEASE: Duration = Duration::from_secs(30);
+/// What the allowance for clock drift leaves of `LEASE`.
+const TRUSTED_LEASE: Duration = Duration::from_millis(29_690);
+/// What it leaves of `HANDOFF_LEASE`.
+const TRUSTED_HANDOFF: Duration = Duration::from_millis(4_940);
+const TOKEN: i64 = 42;
+
+fn request(lease: Duration) -> Request {
+    Request::new("lock".into(), "client:1".into(), Kind::Exclusive, 1, lease)
 }
 
-#[test]
-fn event_before_the_grant_means_a_waiter_unless_the_ticket_was_queued() {
-    for is_queued in [false, true] {
-        let ticket = new_ticket();
-        if is_queued {
-            ticket.on_queued(Instant::now());
-        }
-        ticket.on_contended();
-        let grant = Grant {
-            token: 1,
-            is_contended: false,
-            lease: HANDOFF_LEASE,
-        };
-        ticket.on_granted(grant, Instant::now());
-        assert_eq!(ticket.wanted_for().is_none(), is_queued);
+fn grant(lease: Duration) -> Grant {
+    Grant {
+        token: TOKEN,
+        is_contended: false,
+        lease,
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn queued_reply_after_unused_handoff_resumes_waiting() {
-    let ticket = new_ticket();
-    ticket.on_handoff(Grant {
-        token: 1,
-        is_contended: false,
-        lease: HANDOFF_LEASE,
-    });
-    tokio::time::advance(Duration::from_secs(4)).await;
-    assert!(ticket.is_held());
-    assert_eq!(ticket.begin_use(), None, "the remaining lease is too short");
+fn contended_grant() -> Grant {
+    Grant {
+        is_contended: true,
+        ..grant(LEASE)
+    }
+}
 
-    // The server has lost its data in the meantime.
-    ticket.on_queued(Instant::now());
-    assert!(ticket.is_waiting());
+fn new_ticket() -> Arc<Ticket> {
+    Arc::new(Ticket::new(request(LEASE), 1, Instant::now))
+}
+
+/// Returns a ticket that has just been granted the lock, and that no task uses yet.
+fn idle_hold() -> Arc<Ticket> {
+    let ticket = new_ticket();
+    ticket.on_granted(grant(LEASE), Instant::now());
+    ticket
+}
+
+/// Returns a ticket with which the current task has just acquired the lock.
+fn used_hold() -> Arc<Ticket> {
+    let ticket = idle_hold();
+    ticket.issue_token(ticket.begin_use().expect("a new hold is usable"));
+    ticket
+}
+
+/// Lets `delay` pass, and returns the time at which a request with that round trip was sent.
+async fn sent_before(delay: Duration) -> Instant {
+    let sent_at = Instant::now();
+    advance(delay).await;
+    sent_at
+}
+
+fn is_ready(wait: impl Future<Output = ()>) -> bool {
+    wait.now_or_never().is_some()
+}
+
+/// Asserts that `wait` is pending, and that `event` wakes its task and completes it.
+#[track_caller]
+fn assert_completed_by<T>(wait: impl Future<Output = ()>, event: impl FnOnce() -> T) {
+    #[derive(Default)]
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, SeqCst);
+        }
+    }
+
+    let woken = Arc::new(Woken::default());
+    let waker = Waker::from(woken.clone());
+    let mut wait = pin!(wait);
+    let poll = wait.as_mut().poll(&mut Context::from_waker(&waker));
+    assert!(poll.is_pending(), "the wait ended before the event");
+    event();
+    assert!(woken.0.load(SeqCst), "the event did not wake the task");
+    assert!(is_ready(wait), "the event did not end the wait");
 }
