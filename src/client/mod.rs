@@ -9,7 +9,6 @@ mod config;
 mod config_file;
 mod connect;
 mod faults;
-#[cfg(any(feature = "fred", feature = "redis"))]
 mod import;
 mod settings;
 

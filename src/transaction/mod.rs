@@ -9,7 +9,6 @@ mod fence;
 mod invalidate;
 mod pool;
 mod run;
-#[cfg(any(feature = "sqlx-postgres-0_8", feature = "sqlx-postgres-0_9"))]
 mod sqlx;
 mod steps;
 mod table;

@@ -1,13 +1,17 @@
 //! [`TransactionPool`] for each supported series of sqlx.
 
+// This module has no condition of its own, which docs.rs would add to that of each series.
+#![allow(unused_imports, unused_macros, reason = "both series are optional")]
+
 use super::fence::Statement;
 use super::pool::{Driver, FencedPool, Sealed, Settings, TransactionPool};
 
 /// `$as_sql` turns a `&str` into what that series accepts as SQL.
 macro_rules! impl_pool {
-    ($sqlx:ident, $as_sql:expr) => {
+    ($feature:literal, $sqlx:ident, $as_sql:expr) => {
         impl Sealed for $sqlx::PgPool {}
 
+        #[cfg_attr(docsrs, doc(cfg(feature = $feature)))]
         impl TransactionPool for $sqlx::PgPool {
             type Transaction<'c> = $sqlx::PgTransaction<'c>;
             type Error = $sqlx::Error;
@@ -67,6 +71,6 @@ macro_rules! impl_pool {
 }
 
 #[cfg(feature = "sqlx-postgres-0_8")]
-impl_pool!(sqlx_0_8, std::convert::identity);
+impl_pool!("sqlx-postgres-0_8", sqlx_0_8, std::convert::identity);
 #[cfg(feature = "sqlx-postgres-0_9")]
-impl_pool!(sqlx_0_9, sqlx_0_9::AssertSqlSafe);
+impl_pool!("sqlx-postgres-0_9", sqlx_0_9, sqlx_0_9::AssertSqlSafe);
