@@ -11,7 +11,8 @@ mod throttled;
 mod window;
 
 use std::fmt::Display;
-use std::sync::OnceLock;
+use std::mem;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -25,6 +26,7 @@ pub use throttled::{DeadlockLog, FailureLog, RefreshLog, SkipLog, WARNING_INTERV
 pub use window::{WindowLoad, WindowMonitor};
 
 use crate::error::LossReason;
+use crate::sync::MutexExt;
 
 /// The documented target, which the submodules have to name.
 const TARGET: &str = module_path!();
@@ -165,7 +167,7 @@ pub fn commit_unreported(lock: &str, failure: &impl Display) {
 /// Warns once if the table of one client's fence depends on the caller's `search_path`.
 #[derive(Default)]
 pub struct FenceLog {
-    first_table: OnceLock<String>,
+    latest_table: Mutex<String>,
     warned: OnceLock<()>,
 }
 
@@ -175,8 +177,13 @@ impl FenceLog {
         fn without_schema(table: &str) -> [Option<&str>; 2] {
             [table.split('.').next(), table.rsplit('.').next()]
         }
-        let first = self.first_table.get_or_init(|| table.to_owned());
-        if first != table && without_schema(first) == without_schema(table) {
+        let mut latest = self.latest_table.lock_unpoisoned();
+        if *latest == table {
+            return;
+        }
+        let previous = mem::replace(&mut *latest, table.to_owned());
+        drop(latest);
+        if without_schema(&previous) == without_schema(table) {
             self.depends_on_path(lock, &table);
         }
     }

@@ -80,11 +80,13 @@ impl Fence {
         format!("CREATE TABLE {table} (name TEXT PRIMARY KEY, token BIGINT NOT NULL)")
     }
 
-    /// Returns the table's name with its schema, or no row if it is not on the `search_path`.
-    pub fn find_table(&self) -> Statement {
+    /// Returns the table's name with its schema, if it is on the `search_path` and no other schema has
+    /// one. The path can be left over from any tenant, so a choice among several could change.
+    pub fn find_only_table(&self) -> Statement {
         Binding::Literals.statement(format!(
-            "SELECT identity AS value FROM pg_identify_object('pg_class'::regclass, to_regclass({}), 0) \
-             WHERE identity IS NOT NULL",
+            "SELECT (pg_identify_object('pg_class'::regclass, oid, 0)).identity AS value \
+             FROM pg_class found WHERE oid = to_regclass({}) \
+             AND (SELECT count(*) FROM pg_class WHERE relname = found.relname) = 1",
             self.table.to_literal()
         ))
     }

@@ -98,7 +98,7 @@ impl<D: Driver> Steps<D> {
     /// A hook of the pool can set the `search_path` to that of the caller's tenant, which may have no
     /// fence. So this asks in a task, where the hooks see no tenant, and may panic for that reason.
     async fn find_table_without_tenant(&self) -> Result<Option<Table>, D::Error> {
-        let (begin, find) = (self.begin(), self.fence.find_table());
+        let (begin, find) = (self.begin(), self.fence.find_only_table());
         let ask = async move { D::query(&mut begin.await?, find).await };
         let Ok(Ok(rows)) = tokio::spawn(timeout(self.time_limit, ask)).await else {
             return Ok(None);

@@ -50,6 +50,10 @@ async fn add_red_parcel(world: &World, pool: &FencedPool<PgPool>) -> Result<()> 
     TENANT.scope(RED, write).await
 }
 
+fn warnings() -> usize {
+    logs::thread_lines().iter().filter(|it| it.contains("search_path, and")).count()
+}
+
 async fn red_parcels(world: &World) -> Result<i64> {
     world.sql(format!("SELECT count(*) FROM {RED}.parcel")).await
 }
@@ -86,20 +90,26 @@ async fn tenant_without_a_fence_uses_the_one_found_without_a_tenant() -> Result<
     let world = World::new().await?;
     world.sql(SCHEMAS).await?;
     world.sql(format!("DROP TABLE {RED}.lockwright_fence")).await?;
-    world.sql("CREATE SCHEMA app; CREATE TABLE app.lockwright_fence (LIKE lockwright_fence INCLUDING ALL)").await?;
+    world
+        .sql("CREATE SCHEMA app; ALTER TABLE lockwright_fence SET SCHEMA app")
+        .await?;
     let pool = pool_with_hooks(&world.direct_url(), "search_path", || {
         current_tenant().or(Some("app"))
     })?;
     let pool = FencedPool::new(pool).time_limit(world.a.time_limit);
+    let _logs = logs::collect();
     add_red_parcel(&world, &pool).await?;
-    assert_eq!(red_parcels(&world).await?, 1);
+    assert_eq!((red_parcels(&world).await?, warnings()), (1, 1));
 
     // That table fences the tenant's writes.
     world.sql("UPDATE app.lockwright_fence SET token = 9e18").await?;
     let message = add_red_parcel(&world, &pool).await.unwrap_err().to_string();
     assert!(message.contains(r#""app"."lockwright_fence""#), "{message}");
 
-    world.sql("DROP TABLE app.lockwright_fence").await?;
+    // With a choice, `app` could be another tenant, whose path a connection has kept.
+    world
+        .sql("CREATE TABLE public.lockwright_fence (LIKE app.lockwright_fence INCLUDING ALL)")
+        .await?;
     let error = add_red_parcel(&world, &pool).await.unwrap_err();
     assert!(
         matches!(error.downcast_ref(), Some(LockError::Refused(_))),
@@ -115,12 +125,16 @@ async fn fences_in_two_schemas_are_reported_once() -> Result<()> {
     let world = World::new().await?;
     world.sql(SCHEMAS).await?;
     let _logs = logs::collect();
-    let warnings =
-        || logs::thread_lines().iter().filter(|it| it.contains("search_path, and")).count();
     let pool = pool_with_hooks(&world.direct_url(), "search_path", current_tenant)?;
     let pool = FencedPool::new(pool).time_limit(world.a.time_limit);
 
-    // A table that is named with its schema is a deliberate choice.
+    // A table with another name, or one that is named with its schema, is a deliberate choice.
+    world
+        .sql(format!(
+            "CREATE TABLE {RED}.other (LIKE lockwright_fence INCLUDING ALL)"
+        ))
+        .await?;
+    add_red_parcel(&world, &pool.clone().table("other")).await?;
     world.a.touch(world.a.client.lock("parcels")).await?;
     add_red_parcel(
         &world,
