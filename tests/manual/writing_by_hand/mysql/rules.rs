@@ -40,18 +40,20 @@ async fn fence_rejects_an_earlier_holder() -> Result<()> {
     Ok(())
 }
 
-/// Each of these takes the 5 s or 10 s of a limit, so they run together.
 #[tokio::test]
 #[ignore = "needs MariaDB"]
-async fn limits_apply_only_to_the_write_pool() -> Result<()> {
+async fn waits_for_a_row_and_for_a_table_are_limited() -> Result<()> {
     tokio::try_join!(
         write_fails_behind("BEGIN; SELECT * FROM parcel FOR UPDATE"),
         write_fails_behind("LOCK TABLES parcel WRITE"),
-        slow_report_needs_another_pool(),
-        closed_connection_is_replaced(),
-        earlier_statements::check(),
     )?;
     Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs MariaDB"]
+async fn statements_of_earlier_manuals_still_work() -> Result<()> {
+    earlier_statements::check().await
 }
 
 async fn write_fails_behind(blocker: &str) -> Result<()> {
@@ -61,12 +63,19 @@ async fn write_fails_behind(blocker: &str) -> Result<()> {
     }
     // Without Tokio's timeout, which could come first on a machine that stalls.
     let mut tx = begin_fenced(&host, "a", 1).await?;
+    // MariaDB's limit on statements would end the wait too, and so hide a missing limit on waits.
+    tx.query_drop(for_server("SET max_statement_time = 0", "DO 0")).await?;
     let error = with_timeout("the write to fail", mark_shipped(&mut tx, parcel.id)).await;
     let error = error.unwrap_err().to_string();
-    assert!(error.contains("exceeded"), "{error}");
+    assert!(
+        error.contains("Lock wait timeout exceeded"),
+        "{blocker}: {error}"
+    );
     Ok(())
 }
 
+#[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn slow_report_needs_another_pool() -> Result<()> {
     let (parcel, host) = start().await?;
     let other = Pool::from_url(&parcel.url)?;
@@ -83,6 +92,8 @@ async fn slow_report_needs_another_pool() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn closed_connection_is_replaced() -> Result<()> {
     let (mut parcel, host) = start().await?;
     let id = host.pool.get_conn().await?.id();
