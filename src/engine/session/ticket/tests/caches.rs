@@ -124,11 +124,14 @@ async fn entry_lapses_when_its_volume_lease_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn guard_is_lost_when_its_volume_lease_is_ended() {
-    let volume = volume_lease();
-    let entry = as_entry(used_hold(), Some(volume.clone()));
-    let before = Ticket::early_losses();
-    assert_completed_by(entry.lost(), || volume.end());
-    assert!(Ticket::early_losses() > before, "multi-locks must notice");
+    // Repeated, because concurrent tests raise the count too.
+    for _ in 0..100 {
+        let volume = volume_lease();
+        let entry = as_entry(used_hold(), Some(volume.clone()));
+        let before = Ticket::early_losses();
+        assert_completed_by(entry.lost(), || volume.end());
+        assert!(Ticket::early_losses() > before, "multi-locks must notice");
+    }
 }
 
 /// Otherwise the cache would keep a value in memory that it can never serve.

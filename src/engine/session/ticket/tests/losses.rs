@@ -138,7 +138,8 @@ async fn hold_that_its_own_finish_removed_is_not_lost() {
 #[tokio::test(start_paused = true)]
 async fn loss_before_the_end_of_the_lease_is_announced_to_multi_locks() {
     let losses: [fn(&Ticket); 2] = [|ticket| ticket.on_not_held(Instant::now()), Ticket::abandon];
-    for lose in losses {
+    // Repeated, because concurrent tests raise the count too.
+    for lose in losses.repeat(100) {
         let (ticket, before) = (used_hold(), Ticket::early_losses());
         lose(&ticket);
         assert!(!ticket.is_held());
