@@ -1,4 +1,4 @@
-//! A nightly job that three hosts schedule, and that succeeds once. Its first attempt fails.
+//! A nightly job that three hosts schedule, and that succeeds once a night. Its first attempt fails.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -48,7 +48,10 @@ async fn main() -> Result<()> {
         runners.push(lock.spawn_at(nightly, move |_held, time| send_report(host, time))?);
     }
 
-    SENT.notified().await; // a service would wait for SIGTERM
+    // A service would wait for SIGTERM.
+    for _night in 0..2 {
+        SENT.notified().await;
+    }
     let _ = timeout(GRACE_PERIOD, join_all(runners.iter().map(JobRunner::stop))).await;
     join_all(hosts.iter().map(Client::close)).await;
     Ok(())

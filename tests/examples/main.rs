@@ -327,7 +327,7 @@ fn nightly_job_runs_once(backend: Backend) {
         .map(|line| line.split_once(": sent by").expect(line).0)
         .collect();
     assert!(
-        !nights.is_empty() && nights.is_sorted_by(|a, b| a < b),
+        nights.len() >= 2 && nights.is_sorted_by(|a, b| a < b),
         "{text}"
     );
 }
