@@ -1,4 +1,5 @@
-//! `Lock::transaction` on tokio-postgres and deadpool. Copy this file, and replace `deposit` with your own.
+//! `Lock::transaction` on tokio-postgres and deadpool. Copy this file as `db.rs`, and replace
+//! `deposit` with your own.
 //!
 //! lockwright needs no feature for it. The application needs:
 //!

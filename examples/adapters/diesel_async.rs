@@ -1,4 +1,5 @@
-//! `Lock::transaction` on diesel-async. Copy this file, and replace `account` and `deposit` with your own.
+//! `Lock::transaction` on diesel-async. Copy this file as `db.rs`, and replace
+//! `account` and `deposit` with your own.
 //!
 //! lockwright needs no feature for it. The application needs:
 //!

@@ -1,6 +1,7 @@
-//! `Lock::transaction` on SeaORM. Copy this file, and replace `account` and what follows with your own.
+//! `Lock::transaction` on SeaORM. Copy this file as `db.rs`, and replace
+//! `account` and what follows with your own.
 //!
-//! lockwright needs no feature for it. The application needs these crates, and this table:
+//! lockwright needs no feature for it. The application needs Rust 1.94, these crates, and this table:
 //!
 //! ```toml
 //! anyhow = "1"
@@ -11,6 +12,9 @@
 //! ```sql
 //! CREATE TABLE lockwright_fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL);
 //! ```
+//!
+//! At startup, call `Accounts::new(&client, Db(Database::connect(url).await?))`. Before the process exits,
+//! await `client.close()`.
 
 use std::time::Duration;
 
@@ -92,7 +96,7 @@ async fn add(tx: &DatabaseTransaction, id: i64, amount: i64) -> anyhow::Result<i
     Ok(account.update(tx).await?.balance)
 }
 
-/// A write without a cache.
+/// A write without a cache. To query within the closure itself, pass `&**tx` to SeaORM.
 pub async fn deposit(client: &Client, db: &Db, id: i64, amount: i64) -> anyhow::Result<i64> {
     let lock = client.lock(format!("account:{id}"));
     lock.transaction(db, async |tx| add(tx, id, amount).await).await
