@@ -185,11 +185,11 @@ async fn documented_acl_admits_a_runner() -> Result {
     wait_for_waiters(&first.client, "job:runner", 1).await;
     drop(run);
     assert_eq!(job.finish(&first.client).await?, 1);
-    // A driver's handshake tries `CLIENT ID`, which it does not need.
+    // A driver's handshake tries `CLIENT ID`, which it does not need. Redis 6.2 logs no subcommand.
     let log = command(&server, "ACL LOG");
     let denied = log.items().iter().map(|entry| entry.items()[7].text());
     assert_eq!(
-        Vec::from_iter(denied.filter(|it| it != "client|id")),
+        Vec::from_iter(denied.filter(|it| it != "client|id" && it != "client")),
         [""; 0]
     );
     Ok(())
