@@ -17,6 +17,7 @@ use super::retry::RETRY_DELAY;
 use super::ticket::{PinnedTicket, Ticket};
 use super::window::{Job, Priority};
 use crate::clock::Clock;
+use crate::error::LossReason;
 use crate::protocol::timing::EARLY_RENEWAL_DELAY;
 use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint, log_name};
 
@@ -166,7 +167,18 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
         _ if session.capabilities().acquires_in_steps && ticket.was_granted_after(sent_at) => {
             session.tasks.spawn(renew(session.clone(), vec![ticket.clone()]));
         }
-        _ => ticket.on_not_held(sent_at),
+        _ => {
+            ticket.on_not_held(sent_at);
+            // On Redlock, the remaining votes would block others for as long as the lost guard exists.
+            // A cache releases a lost entry by itself.
+            if session.capabilities().acquires_in_steps
+                && ticket.loss_reason() == Some(LossReason::Forgotten)
+                && !ticket.may_be_kept()
+                && !ticket.is_for_cache()
+            {
+                release(session, ticket);
+            }
+        }
     }
 }
 

@@ -51,6 +51,7 @@ pub async fn acquire(members: &Members, operation: Operation, request: &Request)
             _ if is_blocked_by_leftovers => {}
             Ok(Ok(Reply::Granted(vote))) => {
                 member.leftovers.on_granted(&request.lock);
+                member.revocations.on_granted(&request.ticket);
                 votes.push(vote);
             }
             Ok(Ok(queued @ Reply::Queued { .. })) => return Ok(queued),

@@ -1,22 +1,27 @@
 //! Renewing, keeping and releasing a hold.
 
 use super::acquire::vote_lease;
+use super::member::Member;
 use super::voting::{Members, Responses};
 use crate::protocol::{Operation, Reply, Request, Result, TokenHint};
 
 /// Renews or assigns a hold, and extends it to the members that have missed or lost it.
 pub async fn renew(members: &Members, operation: Operation, request: &Request) -> Result<Reply> {
     let mut responses = members.broadcast(operation, request).await;
+    // A hold that a majority has lost was revoked, and must not be restored.
+    if lost_votes(members, &responses, request) >= members.majority() {
+        return Ok(Reply::NotHeld);
+    }
     let grant = responses.grants().next();
-    // A hold that a majority does not have was revoked, and must not be restored.
-    if let Some(grant) = grant
-        && responses.not_held_count() < members.majority()
-    {
+    if let Some(grant) = grant {
         let missing: Vec<_> = responses
             .replies
             .extract_if(.., |response| response.reply == Reply::NotHeld)
             .map(|response| response.member)
             .collect();
+        for member in &missing {
+            member.revocations.on_restoring(&request.ticket);
+        }
         let request = Request {
             token_hint: Some(TokenHint::Match(grant.token)),
             ..request.clone()
@@ -40,6 +45,9 @@ pub async fn renew(members: &Members, operation: Operation, request: &Request) -
 
 pub async fn keep(members: &Members, request: &Request) -> Result<Reply> {
     let responses = members.broadcast(Operation::Keep, request).await;
+    if lost_votes(members, &responses, request) >= members.majority() {
+        return Ok(Reply::NotHeld);
+    }
     let missing: Vec<_> = members
         .all()
         .iter()
@@ -76,11 +84,20 @@ pub async fn release(members: &Members, operation: Operation, request: &Request)
             member.release_eventually(operation, request.clone());
         }
     }
-    if responses.not_held_count() > members.fault_tolerance() {
+    if lost_votes(members, &responses, &request) > members.fault_tolerance() {
         Ok(Reply::NotHeld)
     } else {
         Ok(Reply::Released)
     }
+}
+
+/// Counts the members that lack the hold, or that have it only because a renewal undid a revocation.
+fn lost_votes(members: &Members, responses: &Responses<Reply>, request: &Request) -> usize {
+    let is_lost = |member: &&Member| {
+        responses.reply_from(member) == Some(Reply::NotHeld)
+            || member.revocations.was_revoked_and_restored(request)
+    };
+    members.all().iter().filter(is_lost).count()
 }
 
 /// Decides whether a majority has the hold. Fails if the missing replies could change the outcome.

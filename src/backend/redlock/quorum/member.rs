@@ -9,16 +9,19 @@ use tokio::time::sleep;
 
 use super::backlog::Backlog;
 use super::leftovers::Leftovers;
+use super::revocations::Revocations;
 use crate::protocol::{Backend, BackendHandle, CloseSignal, Event, Operation, Request};
 use crate::runtime;
 
 /// How long a forced release gets to reach the other members before it is reported. The engine
-/// responds with a renewal, which would restore the vote while a majority still has the hold.
+/// responds with a renewal, which would restore the vote. Until the holder released it again, the
+/// `try_lock` of another client would fail.
 const REVOCATION_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Member {
     pub backend: Arc<dyn Backend>,
     pub leftovers: Leftovers,
+    pub revocations: Arc<Revocations>,
     backlog: Arc<Backlog>,
     close_signal: CloseSignal,
 }
@@ -36,11 +39,19 @@ impl Member {
             close_signal,
             backlog.clone().deliver(Arc::downgrade(&backend)),
         );
-        let forward = forward_events(events, quorum_events, backlog.clone(), close_signal.clone());
+        let revocations = Arc::new(Revocations::default());
+        let forward = forward_events(
+            events,
+            quorum_events,
+            backlog.clone(),
+            revocations.clone(),
+            close_signal.clone(),
+        );
         spawn(close_signal, forward);
         Self {
             backend,
             leftovers: Leftovers::default(),
+            revocations,
             backlog,
             close_signal: close_signal.clone(),
         }
@@ -72,13 +83,15 @@ async fn forward_events(
     mut member_events: UnboundedReceiver<Event>,
     quorum_events: UnboundedSender<Event>,
     backlog: Arc<Backlog>,
+    revocations: Arc<Revocations>,
     close_signal: CloseSignal,
 ) {
     while let Some(event) = member_events.recv().await {
         let event = match event {
             // A handoff is only one vote. The waiter has to collect the others.
             Event::Granted { lock, ticket, .. } => Event::Recheck { lock, ticket },
-            Event::Revoked { .. } => {
+            Event::Revoked { ref ticket } => {
+                revocations.on_reported(ticket);
                 let quorum_events = quorum_events.clone();
                 spawn(&close_signal, async move {
                     sleep(REVOCATION_DELAY).await;

@@ -16,6 +16,7 @@ mod hold;
 mod inspect;
 mod leftovers;
 mod member;
+mod revocations;
 mod voting;
 
 use std::sync::Arc;
