@@ -6,7 +6,7 @@
 //! | [`registry`] | Numbers the tickets, and lists those that the backend may know |
 //! | [`link`] | Whether requests can be sent, and how long they are retried |
 //! | [`events`] | Passes the backend's events to their tickets |
-//! | [`waiting`], [`probes`] | What the waiters for all names share |
+//! | [`waiting`], [`probes`], [`sightings`] | What the waiters for all names share |
 //! | [`renewal`], [`standby`], [`deadlines`] | Extending holds, and ending them on time |
 //! | [`release`] | Releases that survive cancellation and outages |
 //! | [`receipts`] | Discards the receipts that writes no longer need |
@@ -24,6 +24,7 @@ pub mod release;
 pub mod renewal;
 pub mod retry;
 pub mod shutdown;
+mod sightings;
 pub mod standby;
 pub mod tasks;
 pub mod ticket;

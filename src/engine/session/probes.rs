@@ -9,30 +9,37 @@ use lru::LruCache;
 use tokio::time::Instant;
 
 use super::Session;
+use super::sightings::Sightings;
 use crate::protocol::signal::PROBE_PREFIX;
 use crate::protocol::{LockInfo, TicketInfo};
 use crate::sync::MutexExt;
 
-/// The latest listing of each lock, in the order of their requests.
-pub(super) struct ProbeListings(Mutex<LruCache<Arc<str>, ProbeListing>>);
+pub(super) struct ProbeListings {
+    /// The latest listing of each lock, in the order of their requests.
+    latest: Mutex<LruCache<Arc<str>, ProbeListing>>,
+    sightings: Arc<Sightings>,
+}
 
 #[derive(Clone)]
 pub struct ProbeListing {
     pub sent_at: Instant,
-    /// Only the queues that have probes, without their other waiters.
+    /// Only the queues that have probes, without their other waiters or any abandoned probe.
     queues: Shared<BoxFuture<'static, Arc<[LockInfo]>>>,
 }
 
 impl Default for ProbeListings {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::unbounded()))
+        Self {
+            latest: Mutex::new(LruCache::unbounded()),
+            sightings: Arc::default(),
+        }
     }
 }
 
 impl Session {
     /// Lists `lock`, unless this client has done so within `interval`.
     pub fn list_probes(&self, lock: &Arc<str>, interval: Duration) -> ProbeListing {
-        let mut listings = self.probes.0.lock_unpoisoned();
+        let mut listings = self.probes.latest.lock_unpoisoned();
         while listings.peek_lru().is_some_and(|(_, it)| it.sent_at.elapsed() >= interval) {
             listings.pop_lru();
         }
@@ -40,13 +47,18 @@ impl Session {
             return listing.clone();
         }
         let (backend, name) = (self.backend.clone(), lock.clone());
+        let (sightings, sent_at) = (self.probes.sightings.clone(), Instant::now());
         let task = self.tasks.spawn_cancellable(async move {
             // After an error, the wait itself reports or outlasts the outage.
-            let queues = backend.inspect_named(&name).await.unwrap_or_default();
-            queues.into_iter().filter_map(only_probes).collect()
+            let Ok(queues) = backend.inspect_named(&name).await else {
+                return Arc::default();
+            };
+            let mut queues: Vec<_> = queues.into_iter().filter_map(only_probes).collect();
+            sightings.remove_abandoned(name, &mut queues, sent_at, interval);
+            queues.into()
         });
         let listing = ProbeListing {
-            sent_at: Instant::now(),
+            sent_at,
             queues: task.map(Result::unwrap_or_default).boxed().shared(),
         };
         listings.put(lock.clone(), listing.clone());

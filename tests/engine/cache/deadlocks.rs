@@ -145,6 +145,25 @@ async fn lookup_gives_way_to_a_local_waiter_for_its_callers_lock() -> Result {
     Ok(write??.unlock().await?)
 }
 
+/// Each attempt lists the probes only once.
+#[tokio::test(start_paused = true)]
+async fn lookup_gives_way_to_a_writer_that_retries_with_a_short_timeout() -> Result {
+    let (cache, client, other) = setup(8).await;
+    let (ledger, write) = (client.lock("ledger"), other.rw_lock("c:a").write().await?);
+    let read = ledger.with(|_| timed(get(&cache, "a", 1, MILLI)));
+    let write = write.with(async |_| {
+        while other.lock("ledger").try_lock_for(1900 * MILLI).await?.is_none() {}
+        anyhow::Ok(())
+    });
+    let (read, write) = tokio::join!(biased; read, write);
+    let (result, waited) = read?;
+    assert!(
+        is_timeout(&result) && waited < 10,
+        "{result:?} after {waited} s"
+    );
+    write?
+}
+
 #[tokio::test(start_paused = true)]
 async fn caller_whose_lock_is_awaited_does_not_wait_long_for_a_load() -> Result {
     let (cache, client, other) = setup(100).await;

@@ -211,6 +211,13 @@ fn cache_that_a_late_load_creates_frees_its_idle_entries() {
     run(seed, &generate_ported(seed)).unwrap();
 }
 
+/// A client is killed within a cycle, and its probe stays in the queue. A later lookup is in no cycle.
+#[test]
+fn probe_of_a_killed_client_fails_no_later_lookup() {
+    let seed = 8348467614196;
+    run(seed, &generate(seed)).unwrap();
+}
+
 /// A partition outlasts the cache's lease, which pauses a load within its `try_call`.
 #[test]
 fn paused_load_may_exceed_the_timeout_of_its_lock() {
