@@ -1,6 +1,6 @@
-//! `transaction`, `FencedPool` and `TransactionPool`. The generic checks need no feature.
+//! `transaction`, `FencedPool`, `TransactionPool` and `Adapter`. The generic checks need no feature.
 
-use lockwright::sql::{FencedPool, TransactionPool};
+use lockwright::sql::{Adapter, AdapterTransaction, FencedPool, TransactionPool};
 
 use super::*;
 
@@ -49,6 +49,50 @@ fn _settings<P: TransactionPool>(pool: P, table: impl Into<String>) {
 fn _traits() {
     implements!([FencedPool<u8>]:
         Clone + Debug + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + 'static);
+}
+
+/// An adapter needs only these four methods, and its transaction no trait but `Send`.
+#[derive(Clone)]
+struct Db;
+
+struct OnlySend(std::cell::Cell<Bare>);
+
+impl Adapter for Db {
+    type Transaction = OnlySend;
+    type Error = String;
+
+    async fn begin(&self) -> Result<OnlySend, String> {
+        Ok(OnlySend(Bare.into()))
+    }
+
+    async fn query(
+        _: &mut OnlySend,
+        _: String,
+        values: Vec<String>,
+    ) -> Result<Vec<String>, String> {
+        Ok(values)
+    }
+
+    async fn commit(_: OnlySend) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn rollback(_: OnlySend) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+fn _adapter<A: Adapter, E>(lock: &Lock, db: &A)
+where
+    E: From<LockError> + From<A::Error> + Send + 'static,
+{
+    let _: fn(&A::Error) -> Option<String> = A::sqlstate;
+    implements!([AdapterTransaction<A>]: Debug + Send + 'static);
+    yields_owned::<Result<(), E>>(lock.transaction(db, async |tx| {
+        let tx: &mut AdapterTransaction<A> = tx;
+        let _: &mut A::Transaction = tx;
+        Ok(())
+    }));
 }
 
 macro_rules! series {
