@@ -1,11 +1,31 @@
-//! Each example's own write, and the round trips of its library.
+//! An ordinary write on each library, and its round trips.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
+use lockwright::Client;
 
-use crate::example::deposit;
+use crate::deposit;
 use crate::fixture::{Host, World};
-use crate::library::{ROUND_TRIPS, execute, take_connection};
+use crate::library::{Pool, ROUND_TRIPS, execute, query, take_connection};
+
+/// Returns the new balance.
+#[allow(
+    dead_code,
+    reason = "a library with an example runs the deposit of that"
+)]
+pub async fn deposit_in_sql(client: &Client, pool: &Pool, id: i64, amount: i64) -> Result<i64> {
+    let write = client.lock(format!("account:{id}")).transaction(pool, async |tx| {
+        let select = "SELECT balance AS value FROM account WHERE id = $1";
+        let balance = query(tx, select, &[id]).await? + amount;
+        let update = "UPDATE account SET balance = $2 WHERE id = $1 RETURNING 1::bigint AS value";
+        ensure!(
+            query(tx, update, &[id, balance]).await? == 1,
+            "there is no account {id}"
+        );
+        Ok(balance)
+    });
+    write.await
+}
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]

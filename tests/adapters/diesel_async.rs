@@ -8,7 +8,10 @@ mod common;
 mod example;
 #[path = "../transaction/failures/mod.rs"]
 mod failures;
+#[path = "diesel/pool.rs"]
+mod pool;
 
+use example::deposit;
 use failures::{fixture, line};
 
 mod library {
@@ -16,7 +19,6 @@ mod library {
     use diesel::QueryableByName;
     use diesel::result::{DatabaseErrorKind, Error};
     use diesel::sql_types::BigInt;
-    use diesel_async::pooled_connection::{AsyncDieselConnectionManager, deadpool};
     use diesel_async::{AsyncConnection, AsyncPgConnection, RunQueryDsl, SimpleAsyncConnection};
     use futures_util::future::BoxFuture;
     use lockwright::sql::AdapterTransaction;
@@ -40,8 +42,7 @@ mod library {
     }
 
     pub async fn connect(url: &str, size: u32) -> Result<Db> {
-        let pool = deadpool::Pool::builder(AsyncDieselConnectionManager::new(url));
-        let db = Db(pool.max_size(size as usize).build()?);
+        let db = Db::new(url, size as usize)?;
         take_connection(&db).await?;
         Ok(db)
     }

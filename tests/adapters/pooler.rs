@@ -1,4 +1,4 @@
-//! An adapter behind a pooler that cannot prepare.
+//! A library behind a pooler that cannot prepare.
 
 use std::future::ready;
 

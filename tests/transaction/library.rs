@@ -1,11 +1,13 @@
-//! What the tests in `failures` need of the library under test, which here is sqlx.
+//! What the tests in `failures` and `tenants` need of the library under test, which here is sqlx.
 
 use anyhow::Result;
 use futures_util::future::BoxFuture;
-use sqlx::{Connection as _, PgConnection, PgPool, PgTransaction};
+use futures_util::{FutureExt, TryFutureExt};
+use sqlx::postgres::PgPoolOptions;
+use sqlx::{Connection as _, Executor, PgConnection, PgPool, PgTransaction};
 
 pub use crate::fixture::connect;
-use crate::fixture::{Abandoned, sql};
+use crate::fixture::{Abandoned, Hook, sql};
 
 pub type Pool = PgPool;
 /// What the work receives.
@@ -16,6 +18,19 @@ pub type Connection = PgConnection;
 pub const HAS_SQLSTATE: bool = true;
 pub const ABANDONED: Abandoned = Abandoned::IsRolledBack;
 pub const COMMITS_OF_LONG_SOAK: usize = 50_000;
+
+/// Returns a pool of one connection.
+pub fn pool_with_hook(url: &str, hook: Hook) -> Result<Pool> {
+    let apply = async |connection: &mut PgConnection, hook: Hook| {
+        connection.execute(hook().await).await.map(drop)
+    };
+    let on_connect = hook.clone();
+    let options = PgPoolOptions::new()
+        .max_connections(1)
+        .after_connect(move |it, _| Box::pin(apply(it, on_connect.clone())))
+        .before_acquire(move |it, _| apply(it, hook.clone()).map_ok(|()| true).boxed());
+    Ok(options.connect_lazy(url)?)
+}
 
 /// The connection returns to the pool when it is dropped.
 pub async fn take_connection(pool: &Pool) -> Result<impl Send + use<>> {

@@ -1,5 +1,5 @@
 //! `Lock::transaction` on real servers. Start at [`fixture`], whose audit compares a call's result with
-//! the database. [`failures`] has the tests that also run on the adapters.
+//! the database. [`failures`] has the tests that also run on the other libraries.
 //!
 //! With both series of sqlx enabled, this runs on 0.8. `scripts/nightly sqlx` runs it on 0.9.
 #![cfg(any(feature = "sqlx-postgres-0_8", feature = "sqlx-postgres-0_9"))]

@@ -43,6 +43,8 @@ struct State {
     requests: usize,
     freezes_at_request: Option<usize>,
     outcome_queries: usize,
+    /// A connection forwards only while this has the value that it had when it opened.
+    epoch: usize,
 }
 
 impl Line {
@@ -113,6 +115,13 @@ impl Line {
         self.is_frozen.send_replace(false);
     }
 
+    /// Thaws the line for new connections only. Those that exist stay open, and forward nothing more.
+    #[allow(dead_code, reason = "only deadpool's pool replaces such a connection")]
+    pub fn silence_connections(&self) {
+        self.state.lock().unwrap().epoch += 1;
+        self.thaw();
+    }
+
     pub fn requests(&self) -> usize {
         self.state.lock().unwrap().requests
     }
@@ -127,10 +136,19 @@ impl Line {
         self.is_frozen.subscribe().wait_for(|is_frozen| !is_frozen).await.unwrap();
     }
 
+    async fn until_forwarding(&self, epoch: usize) {
+        self.until_thawed().await;
+        if self.state.lock().unwrap().epoch != epoch {
+            pending::<()>().await;
+        }
+    }
+
     fn on_request(&self, request: &[u8]) -> Option<Fault> {
         let mut state = self.state.lock().unwrap();
         state.requests += 1;
-        state.outcome_queries += usize::from(request.ends_with(b"BEGIN\0"));
+        // SeaORM's rollback also ends with that word.
+        let begins = request.ends_with(b"BEGIN\0") && !request.ends_with(b"; BEGIN\0");
+        state.outcome_queries += usize::from(begins);
         if state.freezes_at_request == Some(state.requests) {
             self.freeze();
         }
@@ -149,7 +167,11 @@ impl Line {
 
     async fn serve(self: Arc<Self>, mut client: TcpStream) -> io::Result<()> {
         self.until_thawed().await;
-        let port = self.state.lock().unwrap().server;
+        let State {
+            server: port,
+            epoch,
+            ..
+        } = *self.state.lock().unwrap();
         let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
@@ -161,13 +183,13 @@ impl Line {
                     if let Some(fault) = self.on_request(request) {
                         break (fault, request);
                     }
-                    self.until_thawed().await;
+                    self.until_forwarding(epoch).await;
                     server.write_all(request).await?;
                     !request.is_empty()
                 }
                 length = server.read(&mut reply) => {
                     let reply = &reply[..length.unwrap_or(0)];
-                    self.until_thawed().await;
+                    self.until_forwarding(epoch).await;
                     client.write_all(reply).await?;
                     !reply.is_empty()
                 }

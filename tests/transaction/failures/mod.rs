@@ -1,7 +1,7 @@
 //! The failures that a transaction must survive on every database library.
 //!
 //! These tests reach the library under test only through `crate::library`, and audit the database
-//! through sqlx. `tests/adapters` runs them on each adapter of `examples/adapters`.
+//! through sqlx. `tests/adapters` runs them on the other libraries.
 
 mod cancellation;
 mod commit;

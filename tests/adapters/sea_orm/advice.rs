@@ -1,4 +1,4 @@
-//! What the manual advises a user of SeaORM, beyond the adapter.
+//! What the manual advises a user of SeaORM.
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
@@ -9,9 +9,10 @@ use sea_orm::{
 };
 use support::service::Service;
 
-use crate::example::{Db, deposit};
+use crate::deposit;
 use crate::fixture::World;
 use crate::library::{POOLER_OPTIONS, ROUND_TRIPS, connect, execute, query_on, take_connection};
+use crate::released::Db;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
@@ -19,7 +20,7 @@ async fn pool_that_does_not_test_its_connections_saves_a_round_trip() -> Result<
     let world = World::new().await?;
     let mut options = ConnectOptions::new(world.url_at(world.line.port));
     options.max_connections(1).test_before_acquire(false);
-    let db = Db(Database::connect(options).await?);
+    let db = Database::connect(options).await?;
     // Taking the only connection waits for the ping that follows its return.
     let requests_of = async |writes| {
         let before = world.line.requests();
@@ -38,6 +39,7 @@ async fn pool_that_does_not_test_its_connections_saves_a_round_trip() -> Result<
     Ok(())
 }
 
+/// It builds on the released adapter, which this also keeps working.
 #[derive(Clone)]
 struct Serializable(Db);
 
@@ -70,7 +72,7 @@ impl Adapter for Serializable {
 #[ignore = "needs PostgreSQL and Redis"]
 async fn begin_of_an_adapter_sets_the_isolation_level() -> Result<()> {
     let world = World::new().await?;
-    let db = Serializable(world.a.pool.clone());
+    let db = Serializable(Db(world.a.pool.clone()));
     let write = world.a.client.lock("a").transaction(&db, async |tx| {
         let insert = "INSERT INTO ledger
             SELECT 1 WHERE current_setting('transaction_isolation') = 'serializable'";
@@ -92,7 +94,7 @@ async fn reads_in_a_transaction_work_behind_a_pooler_that_cannot_prepare() -> Re
     let deposit_and_read = async |id| {
         for _ in 0..10 {
             let deposited = deposit(&world.a.client, &db, id, 1).await?;
-            let tx = db.0.begin().await?;
+            let tx = db.begin().await?;
             let select = "SELECT balance AS value FROM account WHERE id = $1";
             assert!(query_on(&tx, select, &[id]).await? >= deposited);
         }

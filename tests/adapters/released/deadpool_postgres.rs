@@ -1,12 +1,5 @@
-//! `Lock::transaction` on tokio-postgres and deadpool. Copy this file as `db.rs`, and replace
-//! `deposit` with your own.
-//!
-//! lockwright needs no feature for it. The application needs:
-//!
-//! ```toml
-//! anyhow = "1"
-//! deadpool-postgres = "0.14"
-//! ```
+//! The adapter for deadpool-postgres that applications have copied from 0.1.12. It must keep working, so do
+//! not change it.
 
 use std::ops::Deref;
 
