@@ -8,18 +8,24 @@ use crate::error::{LockError, quote};
 const MAX_IDENTIFIER_BYTES: usize = 63;
 
 /// A valid name with an optional schema. It displays with each part quoted.
-pub struct Table(String);
+pub struct Table {
+    schema: Option<String>,
+    name: String,
+}
 
 impl Table {
     pub fn parse(text: &str) -> Result<Self, LockError> {
-        let quoted = || match identifier(text)? {
-            (name, "") => Some(format!(r#""{name}""#)),
+        let parse = || match identifier(text)? {
+            (name, "") => Some(Self { schema: None, name }),
             (schema, rest) => match identifier(rest.strip_prefix('.')?)? {
-                (name, "") => Some(format!(r#""{schema}"."{name}""#)),
+                (name, "") => Some(Self {
+                    schema: Some(schema),
+                    name,
+                }),
                 _ => None,
             },
         };
-        quoted().map(Self).ok_or_else(|| {
+        parse().ok_or_else(|| {
             LockError::Refused(format!(
                 "invalid table name {}: expected a SQL identifier of up to {MAX_IDENTIFIER_BYTES} \
                  bytes with an optional schema, such as billing.fence",
@@ -29,12 +35,12 @@ impl Table {
     }
 
     pub fn has_schema(&self) -> bool {
-        self.0.contains(r#"".""#)
+        self.schema.is_some()
     }
 
-    /// Returns the name as a string constant, which `standard_conforming_strings` does not affect.
-    pub fn to_literal(&self) -> String {
-        format!("E'{}'", self.0.replace('\\', r"\\").replace('\'', "''"))
+    /// Returns the name as the catalog stores it, without a schema or quotes.
+    pub fn bare_name(&self) -> &str {
+        &self.name
     }
 }
 
@@ -55,6 +61,9 @@ fn identifier(text: &str) -> Option<(String, &str)> {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.write_str(&self.0)
+        if let Some(schema) = &self.schema {
+            write!(f, r#""{schema}"."#)?;
+        }
+        write!(f, r#""{}""#, self.name)
     }
 }

@@ -19,6 +19,7 @@ mod limits;
 mod lookups;
 mod nested_calls;
 mod nesting;
+mod schemas;
 mod settings;
 mod shapes;
 mod table;
