@@ -14,10 +14,6 @@ use crate::parcel::{LONG_LEASE, SHORT_LEASE, assert_interrupted};
 
 /// Row of writing-by-hand.md: Redis loses the lock in a restart or failover
 /// Row of writing-by-hand.md: The holder's host loses its power or network
-/// Row of writing-by-hand.md: The process is killed
-/// Row of writing-by-hand.md: The work hangs or outlasts its limit
-/// Row of writing-by-hand.md: The work panics
-/// Row of writing-by-hand.md: The work or a statement fails
 /// Row of writing-by-hand.md: The caller hangs up
 #[test]
 #[ignore = "needs Redis and MariaDB"]
