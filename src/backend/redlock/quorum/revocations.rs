@@ -1,11 +1,17 @@
-//! The votes that one member has revoked, and that a renewal has then tried to restore.
+//! Keeps a holder's renewals from undoing a forced release.
 //!
-//! A forced release reaches the members one by one, and a renewal in between mistakes the missing vote
-//! for lost data. Such a vote still counts as lost for one handoff lease. Otherwise the holder could
-//! restore each vote while it has the others, as it still can if the release takes longer than that.
+//! A renewal restores a vote that a member lacks, because that member may have lost its data. A forced
+//! release also removes votes, and reaches the members one by one. If the holder restored each vote
+//! before the next was removed, it would keep its majority and survive the release.
 //!
-//! The reply that leads to the restoration can overtake the member's message, so both are recorded, in
-//! either order. A message alone may be about a vote that expired while its ticket was waiting.
+//! So a vote that was revoked and then restored counts as lost for one handoff lease. A release that
+//! takes longer than a handoff lease to reach a majority can still be undone.
+//!
+//! Each member records two events for a ticket, which can occur in either order:
+//!
+//! * **Reported:** the member has sent a `gone` message. This alone proves no revocation, because the
+//!   member also sends one if a vote expires while its ticket is still waiting for a majority.
+//! * **Restored:** a renewal has found the vote missing, and has requested it again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -33,12 +39,13 @@ impl Revocations {
         self.restored.insert(ticket);
     }
 
-    /// The ticket has a new vote, so an earlier restoration was of one that it lost while it waited.
+    /// Forgets the ticket's restoration, because an acquire has just won this member's vote. The ticket
+    /// was therefore still waiting when its earlier vote went missing, and had no hold to revoke.
     pub fn on_granted(&self, ticket: &str) {
         self.restored.0.lock_unpoisoned().remove(ticket);
     }
 
-    /// Returns whether both have happened within the last handoff lease.
+    /// Returns whether the vote was both reported and restored within the last handoff lease.
     pub fn was_revoked_and_restored(&self, request: &Request) -> bool {
         self.reported.contains(request) && self.restored.contains(request)
     }
