@@ -1,7 +1,7 @@
 //! The memory backend's rules against PostgreSQL and MySQL: the same replies, holders, owners, leases
 //! and queues for random operations, with tokens that rise alike.
 //!
-//! "Differences on SQL servers" in `docs/protocol.md` lists what may differ. The test stays clear of
+//! "Differences from Redis" in `sql/README.md` lists what may differ. The test stays clear of
 //! that by acting as live clients do: waiters recheck, confirm a handoff, and leave after a refusal.
 
 use std::collections::{BTreeSet, HashSet};
