@@ -1,4 +1,4 @@
-//! Checks the chains of calls in `docs/architecture.md` and `CONTRIBUTING.md` against the source.
+//! Checks the chains of calls in `docs/architecture.md` and `acquire/options.rs` against the source.
 
 use std::path::Path;
 
@@ -29,11 +29,11 @@ fn defines(source: &str, function: &str) -> bool {
 #[test]
 fn each_function_is_in_the_file_that_the_map_names() {
     check_tables(Path::new("docs/architecture.md"), 40);
-    check_tables(Path::new("CONTRIBUTING.md"), 7);
+    check_tables(Path::new("src/engine/acquire/options.rs"), 7);
 }
 
 fn check_tables(page: &Path, min_functions: usize) {
-    let text = read(page);
+    let text = read(page).replace("//! ", "");
     let tables = text.split(HEADER).skip(1);
     let rows = tables.flat_map(|it| it.lines().skip(2).take_while(|line| line.starts_with('|')));
     let (mut checked, mut wrong) = (0, Vec::new());
