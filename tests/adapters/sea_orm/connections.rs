@@ -9,7 +9,7 @@ use support::time::with_timeout;
 use crate::fixture::assert_refused;
 
 #[tokio::test]
-async fn one_without_postgres_is_refused_before_the_lock_is_requested() -> Result<()> {
+async fn connection_without_postgres_is_refused_before_the_lock_is_requested() -> Result<()> {
     let client = Client::connect("memory://").await?;
     let _busy = client.lock("a").await?;
     let mock = |backend| MockDatabase::new(backend).into_connection();

@@ -67,7 +67,7 @@ async fn freeze_at_the_check(world: &World) -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn it_loses_no_write() -> Result<()> {
+async fn nested_transaction_loses_no_write() -> Result<()> {
     let (world, (send, nested)) = (World::new().await?, oneshot::channel());
     let result = write(&world, send, async |_| Ok(())).await;
     assert!(world.has_committed(1).await?);
@@ -77,7 +77,7 @@ async fn it_loses_no_write() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn it_commits_nothing_after_an_error() -> Result<()> {
+async fn nested_transaction_commits_nothing_after_an_error() -> Result<()> {
     let (world, (send, nested)) = (World::new().await?, oneshot::channel());
     let result = write(&world, send, async |_| bail!("declined")).await;
     commit_late(&world, nested.await?).await?;
@@ -86,7 +86,7 @@ async fn it_commits_nothing_after_an_error() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn it_commits_nothing_after_a_hang_up() -> Result<()> {
+async fn nested_transaction_commits_nothing_after_a_hang_up() -> Result<()> {
     let (world, (send, nested)) = (World::new().await?, oneshot::channel());
     let nested = tokio::select! {
         result = write(&world, send, async |_| pending().await) => panic!("{result:?}"),
@@ -98,7 +98,7 @@ async fn it_commits_nothing_after_a_hang_up() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn it_commits_nothing_after_a_rejected_commit() -> Result<()> {
+async fn nested_transaction_commits_nothing_after_a_rejected_commit() -> Result<()> {
     let (world, (send, nested)) = (World::new().await?, oneshot::channel());
     world.sql("INSERT INTO ledger VALUES (1)").await?;
     let result = write(&world, send, async |_| Ok(())).await;
@@ -125,7 +125,7 @@ async fn error_of_a_cancelled_statement_does_not_replace_the_rollback() -> Resul
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn its_failure_after_the_final_check_fails_the_write() -> Result<()> {
+async fn nested_failure_after_the_final_check_fails_the_write() -> Result<()> {
     let (world, (send, nested)) = (
         World::new().await?,
         oneshot::channel::<DatabaseTransaction>(),
@@ -151,7 +151,7 @@ async fn its_failure_after_the_final_check_fails_the_write() -> Result<()> {
 /// The commit then returns that statement's error, without having been sent.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn its_cancelled_statement_is_not_taken_for_a_rejected_commit() -> Result<()> {
+async fn cancelled_nested_statement_is_not_taken_for_a_rejected_commit() -> Result<()> {
     let (world, (send, nested)) = (
         World::new().await?,
         oneshot::channel::<DatabaseTransaction>(),
