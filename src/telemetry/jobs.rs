@@ -22,6 +22,7 @@ struct Throttles {
     unlogged_failures: u64,
     overruns: Throttle,
     future_records: Throttle,
+    has_logged_no_next_time: bool,
 }
 
 impl JobLog {
@@ -42,6 +43,24 @@ impl JobLog {
 
     pub fn slot_completed(&self, slot: &impl Display) {
         info!(target: TARGET, lock = self.lock, %slot, "the job has succeeded");
+    }
+
+    pub fn waits_for_first_time(&self, slot: &impl Display) {
+        info!(target: TARGET, lock = self.lock, %slot, "the job waits for its first time");
+    }
+
+    /// Logs once, until the schedule [has a next time](Self::has_next_time) again.
+    pub fn has_no_next_time(&self) {
+        if !mem::replace(
+            &mut self.throttles.lock_unpoisoned().has_logged_no_next_time,
+            true,
+        ) {
+            info!(target: TARGET, lock = self.lock, "the schedule has no next time, so the job waits until it has one");
+        }
+    }
+
+    pub fn has_next_time(&self) {
+        self.throttles.lock_unpoisoned().has_logged_no_next_time = false;
     }
 
     pub fn failed(&self, failure: &impl Display) {

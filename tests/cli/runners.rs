@@ -62,6 +62,36 @@ async fn runner_and_run_every_share_their_slots() -> Result {
     Ok(())
 }
 
+/// Otherwise the next deployment would repeat the time that the job has completed.
+pub async fn assert_deleted_job_waits_like_a_new_one(fixture: &Fixture, url: &str) -> Result {
+    let client = Client::connect(url).await?;
+    let (sender, mut runs) = unbounded_channel();
+    let job = move |_, time: SystemTime| ready(sender.send(time));
+    complete(&client, "report", slot_before(1)?).await?;
+    let runner = client.lock("report").spawn_every(PERIOD, job.clone())?;
+    with_timeout("the run", runs.recv()).await;
+    runner.stop().await;
+    let delete = format!("--url {url} reset-slot report --delete --yes");
+    fixture.run(&delete).await?.assert_code(0);
+
+    // The runner keeps this lock until it has decided on the latest time, and has run the job if that is due.
+    let pacer = Client::connect(url).await?.lock("report:runner");
+    let turn = pacer.lock().await?;
+    let runner = client.lock("report").spawn_every(PERIOD, job)?;
+    wait_for_waiters(&client, "report:runner", 1).await;
+    turn.unlock().await?;
+    let has_decided = async {
+        while !client.inspect("report:runner").await?.is_empty() {
+            sleep(crate::MILLI).await;
+        }
+        anyhow::Ok(())
+    };
+    with_timeout("the runner's decision", has_decided).await?;
+    runner.stop().await;
+    assert_eq!(runs.recv().await, None);
+    Ok(())
+}
+
 /// Starts hosts whose job has begun before, and so is due at once.
 async fn start_hosts<F>(fixture: &Fixture, name: &str, count: usize, job: fn() -> F) -> Result
 where

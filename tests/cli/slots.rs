@@ -362,7 +362,16 @@ async fn assert_record_can_be_deleted(fixture: &Fixture, url: &str) -> Result {
 
     complete(&client, "old", 1_000_000_000).await?;
     run("slots old").await?.assert_code(0);
-    Ok(())
+
+    // A value of the application stays, and a name may be too long for a runner.
+    let (foreign, long) = (client.fenced("old:runner"), "a".repeat(507));
+    foreign.set(1, "web-3").await?;
+    complete(&client, &long, 1_000_000_000).await?;
+    for job in ["old", &long] {
+        run(&format!("reset-slot {job} --delete --yes")).await?.assert_code(0);
+    }
+    assert_eq!(foreign.get().await?.as_deref(), Some("web-3"));
+    crate::runners::assert_deleted_job_waits_like_a_new_one(fixture, url).await
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! The logs and the counter of job runners.
 
 use std::future::ready;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::anyhow;
 use futures_util::FutureExt;
@@ -12,6 +12,18 @@ use tokio::time::sleep;
 use crate::{MILLI, Result, SECOND, lines_with};
 
 const FAILURE: &str = "WARN lockwright::telemetry: message=the job has not completed";
+const FIRST_TIME: &str = "INFO lockwright::telemetry: message=the job waits for its first time";
+const YEAR_2000: u64 = 946_684_800;
+const YEAR_2200: u64 = 7_258_118_400;
+
+fn at(seconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(seconds)
+}
+
+/// Returns a schedule of these Unix times, which must rise.
+fn calendar(times: &'static [u64]) -> impl Fn(SystemTime) -> Option<SystemTime> {
+    |after| times.iter().map(|it| at(*it)).find(|it| *it > after)
+}
 
 /// Returns the events at the levels that an application usually enables.
 fn events() -> Vec<String> {
@@ -65,16 +77,56 @@ async fn idle_runners_log_nothing_and_each_slot_is_logged_once() -> Result {
         let _queue = client.fair_lock("a").spawn_loop(SECOND, |_| ready(anyhow::Ok(false)))?;
         let _schedule = client.lock("b").spawn_every(60 * SECOND, |_, _| ready(anyhow::Ok(())))?;
     }
-    while events().is_empty() {
+    let success = r#"INFO lockwright::telemetry: message=the job has succeeded lock="b" slot=2"#;
+    while lines_with(success).is_empty() {
         sleep(SECOND).await;
     }
     sleep(150 * SECOND).await;
     for client in clients {
         client.close().await;
     }
-    let success = r#"INFO lockwright::telemetry: message=the job has succeeded lock="b" slot=2"#;
-    assert_eq!(events().len(), 3, "{:?}", events());
-    assert_eq!(events(), lines_with(success));
+    assert_eq!(lines_with(success).len(), 3, "{:?}", events());
+    assert_eq!(
+        events(),
+        [lines_with(FIRST_TIME), lines_with(success)].concat()
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_or_moved_job_logs_its_first_time_once() -> Result {
+    let client = Client::connect("memory://").await?;
+    let records = [
+        ("moved-earlier", YEAR_2000 + 1),
+        ("moved-later", YEAR_2000 - 1),
+        ("unchanged", YEAR_2000),
+    ];
+    for (name, completed) in records {
+        client.lock(name).call_once(at(completed), |_| ready(anyhow::Ok(()))).await?;
+    }
+    let (_logs, job) = (logs::collect(), |_, _| ready(anyhow::Ok(())));
+    for name in ["moved-earlier", "moved-later", "new", "unchanged"] {
+        let _runner = client.lock(name).spawn_at(calendar(&[YEAR_2000, YEAR_2200]), job)?;
+        sleep(60 * SECOND).await;
+    }
+    let _runner = client.lock("only-future").spawn_at(calendar(&[YEAR_2200]), job)?;
+    sleep(60 * SECOND).await;
+    let line = |name| format!("{FIRST_TIME} lock={name:?} slot=2200-01-01T00:00:00Z");
+    assert_eq!(
+        events(),
+        ["moved-earlier", "moved-later", "new", "only-future"].map(line)
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_without_a_next_time_is_logged_once() -> Result {
+    let client = Client::connect("memory://").await?;
+    let (_logs, job) = (logs::collect(), |_, _| ready(anyhow::Ok(())));
+    let _runner = client.lock("a").spawn_at(calendar(&[YEAR_2000]), job)?;
+    sleep(60 * SECOND).await;
+    assert_eq!(events().len(), 1, "{:?}", events());
+    assert_eq!(events(), lines_with("the schedule has no next time"));
     Ok(())
 }
 
@@ -116,6 +168,24 @@ async fn job_that_close_ends_is_no_warning() -> Result {
         events(),
         lines_with("INFO lockwright::telemetry: message=the client is closing")
     );
+    assert!(
+        events()[0].ends_with("failure=close has refused its next lock"),
+        "{:?}",
+        events()
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_says_that_it_waits_for_a_job() -> Result {
+    let client = Client::connect("memory://").await?;
+    let _logs = logs::collect();
+    let job = |_| sleep(8 * SECOND).map(|()| anyhow::Ok(true));
+    let _runner = client.lock("a").spawn_loop(SECOND, job)?;
+    sleep(MILLI).await;
+    client.close().await;
+    assert_eq!(events().len(), 1, "{:?}", events());
+    assert_eq!(events(), lines_with("closing: waiting for running jobs"));
     Ok(())
 }
 

@@ -33,6 +33,15 @@ impl Failure {
         let is_outage = false;
         Self { text, is_outage }
     }
+
+    /// Returns the text for a planned stop, which must not advise connecting a new client. It replaces
+    /// the message, because an `anyhow::Error` that has been boxed cannot be downcast.
+    pub fn during_close(&self) -> String {
+        self.text.replace(
+            &LockError::Closed.to_string(),
+            "close has refused its next lock",
+        )
+    }
 }
 
 /// Turns a panic of `step` into its failure.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::failure::Failure;
-use super::task::{self, Outcome, Plan};
+use super::task::{self, Outcome, Plan, Turn};
 use super::{JobRunner, Run};
 use crate::error::LockError;
-use crate::locks::{Guard, Held, Lock};
+use crate::locks::{Held, Lock};
 use crate::telemetry::JobLog;
 
 type Job = Box<dyn FnMut(Held) -> Run<bool> + Send>;
@@ -37,11 +37,14 @@ impl Queue {
 }
 
 impl Plan for Queue {
-    async fn acquire(&mut self, _: &JobLog) -> Result<Guard, Failure> {
-        Ok(self.lock.clone().await?)
+    type Input = ();
+
+    async fn acquire(&mut self, _: &JobLog) -> Result<Turn<()>, Failure> {
+        let guard = self.lock.clone().await?;
+        Ok(Turn { guard, input: () })
     }
 
-    async fn run(&mut self, held: Held, _: &JobLog) -> Result<bool, Failure> {
+    async fn run(&mut self, held: Held, (): (), _: &JobLog) -> Result<bool, Failure> {
         (self.job)(held).await
     }
 

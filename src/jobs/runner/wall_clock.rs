@@ -4,7 +4,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::jobs::slot::SlotTime;
 
-/// A thread that is preempted between its readings of the clocks reads them again.
+/// A thread that is preempted between its readings of the clocks reads them again, because the delay would
+/// count toward the difference between them.
 const MAX_READING_TIME: Duration = Duration::from_micros(500);
 
 #[cfg(test)]
@@ -24,6 +25,9 @@ pub(super) fn now() -> SlotTime {
     SlotTime::new(read()).unwrap_or(SlotTime::EPOCH)
 }
 
+/// Tokio cannot be asked whether its clock is paused. But its clock is the system's monotonic one until a
+/// test pauses it, so a reading of it then lies between two readings of the system's. If it does not, the
+/// difference is how far the test has moved tokio's clock, and the wall clock is moved by as much.
 fn read() -> SystemTime {
     #[cfg(test)]
     if let Some((set_at, time)) = SIMULATED.get() {

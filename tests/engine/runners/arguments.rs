@@ -2,7 +2,7 @@
 
 use std::future::ready;
 use std::hint::black_box;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lockwright::{Client, JobRunner, LockError, Owner};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -49,6 +49,19 @@ async fn bad_arguments_fail_at_the_call() -> Result {
     client.close().await;
     assert_eq!(lock.spawn_every(SECOND, job).err(), Some(LockError::Closed));
     assert_eq!(lock.spawn_loop(SECOND, turn).err(), Some(LockError::Closed));
+    Ok(())
+}
+
+/// A date library's `with_hour`, `with_minute` and `with_second` make such a calendar.
+#[tokio::test]
+async fn calendar_that_keeps_a_fraction_is_told_to_return_whole_seconds() -> Result {
+    let next_hour = |after: SystemTime| {
+        let seconds = after.duration_since(UNIX_EPOCH).ok()?.as_secs();
+        Some(after + HOUR - Duration::from_secs(seconds % 3600))
+    };
+    let lock = Client::connect("memory://").await?.lock("a");
+    let runner = lock.spawn_at(next_hour, |_, _| ready(anyhow::Ok(())));
+    assert_refused(runner, "whole seconds");
     Ok(())
 }
 

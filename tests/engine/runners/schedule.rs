@@ -2,7 +2,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::ensure;
@@ -153,6 +153,62 @@ async fn panic_in_the_schedule_neither_cancels_a_run_nor_ends_the_runner() -> Re
         (fleet.attempted(), fleet.succeeded()),
         (vec![1, 2], vec![1, 2])
     );
+    Ok(())
+}
+
+/// Starts a host whose calendar has no answer where it would name slot 2, as for a holiday.
+async fn start_with_a_holiday<F>(fleet: &Fleet, job: fn(Run) -> F) -> Result
+where
+    F: Future<Output = Result> + Send + 'static,
+{
+    let (client, holiday) = (fleet.client().await?, fleet.time_of(2));
+    let next = move |after| moved_by(Duration::ZERO)(after).filter(|it| *it != holiday);
+    let job = fleet.observe(&client, job);
+    let _runner = client.lock("job").spawn_at(next, move |_, time| job(time))?;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_continues_after_a_time_that_its_calendar_omits() -> Result {
+    let fleet = Fleet::new().await?;
+    start_with_a_holiday(&fleet, short_job).await?;
+    fleet.until(1, 100.0).await;
+    start_with_a_holiday(&fleet, short_job).await?;
+    fleet.until(4, 10.0).await;
+    assert_eq!(fleet.attempted(), [1, 3, 4]);
+    assert!(fleet.attempts().iter().all(|it| it.delay < 10 * MILLI));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn latest_time_follows_a_run_that_outlasts_an_omitted_time() -> Result {
+    let fleet = Fleet::new().await?;
+    start_with_a_holiday(&fleet, |_| sleep(PERIOD.mul_f64(2.3)).map(Ok)).await?;
+    fleet.until(3, 100.0).await;
+    assert_eq!(fleet.attempted(), [1, 3]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn calendar_that_fails_briefly_at_a_time_keeps_that_run() -> Result {
+    for failed_calls in 1..=6 {
+        let fleet = Fleet::new().await?;
+        let (client, failures) = (fleet.client().await?, Arc::new(AtomicU32::new(0)));
+        let next = {
+            let failures = failures.clone();
+            move |after| {
+                let fails = failures.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1)).is_ok();
+                moved_by(Duration::ZERO)(after).filter(|_| !fails)
+            }
+        };
+        let job = fleet.observe(&client, short_job);
+        let _runner = client.lock("job").spawn_at(next, move |_, time| job(time))?;
+        fleet.until(1, 149.9).await;
+        failures.store(failed_calls, SeqCst);
+        fleet.until(3, 10.0).await;
+        assert_eq!(fleet.attempted(), [1, 2, 3], "{failed_calls} failed calls");
+        client.close().await;
+    }
     Ok(())
 }
 

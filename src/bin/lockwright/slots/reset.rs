@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockwright::cli_support::{SlotTime, slot_record};
+use futures_util::TryFutureExt;
+use lockwright::cli_support::{SlotTime, delete_runner_record, slot_record};
 use lockwright::{Client, LockError};
 
 use super::{Job, SlotDate, is_in_future};
@@ -21,7 +22,8 @@ pub struct ResetSlot {
     /// Record this slot as the last completed one, so that it does not run again
     #[arg(long, value_name = "TIME", value_parser = SlotDate::parse)]
     to: Option<SlotDate>,
-    /// Delete the record, so that `slots` no longer lists a job that was renamed or retired
+    /// Delete the record, so that `slots` no longer lists a job that was renamed or retired. A runner
+    /// that starts afterwards waits for its next time, as for a new job
     #[arg(long, conflicts_with = "to")]
     delete: bool,
     /// Maximum time to wait for a running job
@@ -74,7 +76,11 @@ impl ResetSlot {
                 return Err(not_reset(exit::FAILURE, "its record has changed meanwhile"));
             }
             let written = if self.delete {
-                record.delete(guard.token()).await
+                // The slot's record goes last, so that the command can be repeated after a failure.
+                let token = guard.token();
+                delete_runner_record(&client, name, token)
+                    .and_then(|()| record.delete(token))
+                    .await
             } else {
                 record.write(guard.token(), slot.unwrap_or(SlotTime::EPOCH)).await
             };
