@@ -7,6 +7,7 @@ use lockwright::Client;
 mod caches;
 pub mod jobs;
 pub mod rate;
+mod schedules;
 pub mod services;
 mod slow_fleet;
 pub mod triggers;
