@@ -169,7 +169,7 @@ async fn job_that_close_ends_is_no_warning() -> Result {
         lines_with("INFO lockwright::telemetry: message=the client is closing")
     );
     assert!(
-        events()[0].ends_with("failure=close has refused its next lock"),
+        events()[0].ends_with("failure=the job could not acquire a lock"),
         "{:?}",
         events()
     );

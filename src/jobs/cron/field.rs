@@ -117,7 +117,9 @@ impl Field {
             let first = self.value(first)?;
             let days = match self.named(last) {
                 // This is one day in some schedulers, and the whole week in others.
-                Some(0) if first == 0 => return Err("a range must rise (write SUN or *)".into()),
+                Some(0) if first == 0 => {
+                    return Err("a range must be ascending (write SUN or *)".into());
+                }
                 Some(0) => first..=7,
                 _ => rising(first, self.value(last)?)?,
             };
@@ -175,5 +177,5 @@ fn number(text: &str, range: &RangeInclusive<u8>) -> Option<u8> {
 fn rising(first: u8, last: u8) -> Result<RangeInclusive<u8>, &'static str> {
     (first <= last)
         .then_some(first..=last)
-        .ok_or("a range must rise (split it, as in 22-23,0-5 or FRI-SUN,MON)")
+        .ok_or("a range must be ascending (split it, as in 22-23,0-5 or FRI-SUN,MON)")
 }

@@ -39,7 +39,7 @@ impl Failure {
     pub fn during_close(&self) -> String {
         self.text.replace(
             &LockError::Closed.to_string(),
-            "close has refused its next lock",
+            "the job could not acquire a lock",
         )
     }
 }

@@ -65,7 +65,7 @@ async fn edited_schedule_runs_at_its_deployment_only_within_the_deadline() -> Re
     Ok(())
 }
 
-/// Runs `work` every ten minutes, with the recipe's limit.
+/// Runs `work` every ten minutes, with a limit of three attempts.
 fn spawn_limited<F>(
     host: &Client,
     work: impl Fn(SystemTime) -> F + Clone + Send + 'static,
@@ -78,7 +78,7 @@ where
         host.lock("report").spawn_every(10 * MINUTE, move |held, time| {
             let (client, work) = (client.clone(), work.clone());
             async move {
-                match may_attempt(&client, &held, time).await? {
+                match may_attempt(&client, &held, time, 3).await? {
                     true => work(time).await,
                     false => Ok(()),
                 }
