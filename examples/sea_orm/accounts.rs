@@ -1,5 +1,12 @@
-//! Cached balances with SeaORM. The application needs lockwright's feature `sea-orm-2`, or `sea-orm-1` for
-//! SeaORM 1.1, and this table beside its own:
+//! Cached balances with SeaORM. The application needs these crates, and this table beside its own. SeaORM 2
+//! needs Rust 1.94. For SeaORM 1.1, use the feature `sea-orm-1`.
+//!
+//! ```toml
+//! anyhow = "1"
+//! lockwright = { git = "<repository URL>", features = ["sea-orm-2"] }
+//! sea-orm = { version = "2", features = ["macros", "runtime-tokio", "sqlx-postgres"] }
+//! tokio = { version = "1", features = ["full"] }
+//! ```
 //!
 //! ```sql
 //! CREATE TABLE lockwright_fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL);
@@ -43,18 +50,7 @@ async fn add(tx: &DatabaseTransaction, id: i64, amount: i64) -> anyhow::Result<i
     Ok(account.update(tx).await?.balance)
 }
 
-/// A write without a cache.
-pub async fn deposit(
-    client: &Client,
-    db: &DatabaseConnection,
-    id: i64,
-    amount: i64,
-) -> anyhow::Result<i64> {
-    let lock = client.lock(format!("account:{id}"));
-    lock.transaction(db, async |tx| add(tx, id, amount).await).await
-}
-
-/// The same with a cache, through which every writer of a balance must then go.
+/// Every writer of a balance must go through this cache.
 #[derive(Clone)]
 pub struct Accounts {
     balances: KeyedCache<i64, Option<i64>>,
@@ -80,7 +76,8 @@ impl Accounts {
         Ok(*self.balances.get_with(&id, load).await?)
     }
 
-    /// Invalidates the balance in every process. `Ok` means that the write has committed.
+    /// Invalidates the balance in every process. `Ok` means that the write has committed, and an error that
+    /// it has not, except for `LockError::CommitUnknown`. The work may take 8 s.
     pub async fn deposit(&self, id: i64, amount: i64) -> anyhow::Result<i64> {
         let key = self.balances.write(&id);
         key.transaction(&self.db, async |tx| add(tx, id, amount).await).await

@@ -19,7 +19,7 @@ mod released;
 #[path = "../transaction/tenants.rs"]
 mod tenants;
 
-use example::deposit;
+use common::deposit_in_sql as deposit;
 use failures::{fixture, line};
 
 /// What differs from SeaORM 1.1.
