@@ -50,7 +50,25 @@ pub fn ensure_not_paused() -> Result<(), ConnectError> {
     ))
 }
 
-#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+/// In a static binary, rustix cannot find the vDSO, so each cache hit would make a system call. Its
+/// feature `use-libc` would avoid that, but also change every other use of rustix in the application.
+#[cfg(all(
+    target_os = "linux",
+    any(target_env = "musl", target_feature = "crt-static")
+))]
+fn since_boot() -> Duration {
+    let time = nix::time::ClockId::CLOCK_BOOTTIME.now();
+    time.expect("Linux has had this clock since 2.6.39").into()
+}
+
+#[cfg(any(
+    all(
+        target_os = "linux",
+        not(any(target_env = "musl", target_feature = "crt-static"))
+    ),
+    target_os = "android",
+    target_vendor = "apple"
+))]
 fn since_boot() -> Duration {
     use rustix::time::{ClockId, clock_gettime};
 
@@ -99,5 +117,23 @@ mod tests {
             .expect("the holder is notified")
             .unwrap();
         assert!(guard.unlock().await.is_err());
+    }
+
+    /// Each hit reads the clock. `scripts/tools/run-targets` counts the system calls of this test.
+    #[tokio::test]
+    #[ignore = "needs Redis"]
+    async fn repeated_lookups_hit() {
+        let server = Server::start();
+        let client = Client::connect(server.url()).await.unwrap();
+        let cache = client.cache::<u32>("c", 10);
+        let (mut hits, mut loads) = (0, 0);
+        while hits < 20_000 {
+            let load = move || async move { anyhow::Ok(loads + 1) };
+            let latest = *cache.get_with("a", load).await.unwrap();
+            hits += u32::from(latest == loads);
+            loads = latest;
+            // The entry expires if the machine stalls.
+            assert!(loads < 20, "{loads} loads for {hits} hits");
+        }
     }
 }
