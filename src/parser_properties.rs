@@ -166,6 +166,20 @@ fn an_event_never_grants_more_than_the_handoff_lease() {
 }
 
 #[test]
+fn times_beyond_the_range_of_system_time_are_listed_as_the_year_9999() {
+    let lines = [
+        "lock a".to_owned(),
+        format!("holds a:1 1 1 {} 30000 owner", u64::MAX),
+        format!("waits b:{} 1 1 owner", u64::MAX),
+    ];
+    let lock = codec::decode_locks(&lines, |key| Some(key.to_owned())).next().unwrap();
+    for time in [lock.holders[0].since, lock.waiters[0].since] {
+        let time = humantime::format_rfc3339(time).to_string();
+        assert_eq!(time, "9999-12-31T23:59:59Z");
+    }
+}
+
+#[test]
 fn a_malformed_lock_does_not_hide_the_next_one() {
     for_each_seed(|rng| {
         let ticket = mutate(

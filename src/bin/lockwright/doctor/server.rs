@@ -1,8 +1,9 @@
 //! Checks the configuration that each Redis server reports.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use lockwright::Client;
+use lockwright::cli_support::reported_time;
 
 use super::finding::Finding;
 
@@ -127,7 +128,7 @@ impl ServerInfo<'_> {
         };
         // The server read its clock between the request and now. Skew is the distance from that
         // interval.
-        let server_time = UNIX_EPOCH + Duration::from_micros(micros);
+        let server_time = reported_time(Duration::from_micros(micros));
         let skew = requested_at
             .duration_since(server_time)
             .or(server_time.duration_since(SystemTime::now()))
@@ -145,6 +146,8 @@ impl ServerInfo<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
 
     #[test]
@@ -152,5 +155,11 @@ mod tests {
         let info = ServerInfo("server_time_usec:5000000");
         assert!(info.check_clock(UNIX_EPOCH).ok);
         assert!(!info.check_clock(UNIX_EPOCH + Duration::from_secs(7)).ok);
+    }
+
+    #[test]
+    fn clock_beyond_the_range_of_system_time_is_reported() {
+        let info = ServerInfo("server_time_usec:18446744073709551615");
+        assert!(!info.check_clock(UNIX_EPOCH).ok);
     }
 }

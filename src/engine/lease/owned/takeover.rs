@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::OwnedTicket;
 use crate::engine::session::tasks::TaskOutput;
-use crate::protocol::timing::RECHECK_INTERVAL;
+use crate::protocol::timing::{MAX_LEASE, RECHECK_INTERVAL};
 use crate::protocol::{TicketId, TicketInfo};
 use crate::sync::MutexExt;
 
@@ -144,6 +144,8 @@ impl Lease {
         };
         let holders = holders.iter().filter(is_working);
         let (left, holder) = holders.filter_map(|it| Some((it.left?, it))).min_by_key(|it| it.0)?;
+        // A corrupt lease could overflow an `Instant`.
+        let left = left.min(MAX_LEASE);
         // etcd rounds down to seconds, and the others to milliseconds.
         let precision = Duration::from_millis(if left.subsec_nanos() == 0 { 1000 } else { 10 });
         Some(Self {
@@ -152,5 +154,22 @@ impl Lease {
             latest_end: Instant::now() + left + precision,
             is_expiring: false,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_beyond_the_range_of_an_instant_ends_after_the_longest_lease() {
+        let holder = TicketInfo {
+            // The longest that etcd can report.
+            left: Some(Duration::from_secs(i64::MAX.unsigned_abs())),
+            ..TicketInfo::new("web-1:1", "", 1, 1)
+        };
+        let now = Instant::now();
+        let lease = Lease::first_to_expire(&[holder], "web-2:1", now).unwrap();
+        assert!((lease.earliest_end..lease.latest_end).contains(&(now + MAX_LEASE)));
     }
 }
