@@ -27,3 +27,15 @@ jobs:
         with:
           fetch-depth: 0 # the released builds come from the history
       - run: .ci/run
+
+  platforms:
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.os }}
+    steps:
+      - uses: actions/checkout@v6
+      - run: cargo run --example tour
+      - run: cargo test
