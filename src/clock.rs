@@ -58,7 +58,7 @@ pub fn ensure_not_paused() -> Result<(), ConnectError> {
 ))]
 fn since_boot() -> Duration {
     let time = nix::time::ClockId::CLOCK_BOOTTIME.now();
-    time.expect("Linux has had this clock since 2.6.39").into()
+    time.expect("CLOCK_BOOTTIME requires Linux 2.6.39").into()
 }
 
 #[cfg(any(
