@@ -77,7 +77,7 @@ impl Accounts {
     }
 
     /// Invalidates the balance in every process. `Ok` means that the write has committed, and an error that
-    /// it has not, except for `LockError::CommitUnknown`. The work may take 8 s.
+    /// it has not, except for `LockError::CommitUnknown`. The work is cancelled after 8 s.
     pub async fn deposit(&self, id: i64, amount: i64) -> anyhow::Result<i64> {
         let key = self.balances.write(&id);
         key.transaction(&self.db, async |tx| add(tx, id, amount).await).await
