@@ -52,20 +52,14 @@ pub fn ensure_not_paused() -> Result<(), ConnectError> {
 
 /// In a static binary, rustix cannot find the vDSO, so each cache hit would make a system call. Its
 /// feature `use-libc` would avoid that, but also change every other use of rustix in the application.
-#[cfg(all(
-    target_os = "linux",
-    any(target_env = "musl", target_feature = "crt-static")
-))]
+#[cfg(static_linux)]
 fn since_boot() -> Duration {
     let time = nix::time::ClockId::CLOCK_BOOTTIME.now();
     time.expect("CLOCK_BOOTTIME requires Linux 2.6.39").into()
 }
 
 #[cfg(any(
-    all(
-        target_os = "linux",
-        not(any(target_env = "musl", target_feature = "crt-static"))
-    ),
+    all(target_os = "linux", not(static_linux)),
     target_os = "android",
     target_vendor = "apple"
 ))]
