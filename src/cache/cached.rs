@@ -236,6 +236,8 @@ impl<T> Cached<T> {
 
     /// Sets the lease of the read lock and of [`write`](Self::write), which bounds how long a crashed
     /// process blocks the others. The defaults are those of [`Cache::lease`](crate::Cache::lease).
+    ///
+    /// With a lease of its own, this value no longer limits the requests of its misses under overload.
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.options.lease = Some(length);

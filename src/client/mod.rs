@@ -256,6 +256,10 @@ impl Client {
     ///
     /// In the pattern, `*` matches any sequence of characters.
     ///
+    /// etcd and ZooKeeper report when a holder requested the lock, and not when it was granted. ZooKeeper
+    /// reports no remaining time. The Redisson format shows Java's waiters only for fair locks, and a pattern
+    /// with `*` makes it scan every hash in the database.
+    ///
     /// # Errors
     ///
     /// Fails if the client is closed, or the backend is unavailable or rejects the request.
@@ -291,6 +295,13 @@ impl Client {
     /// Tickets that were granted after the snapshot are not affected. However, one ticket can serve
     /// several tasks of its client through local handoff, shared reads or `keep_free`, so the guard
     /// that is lost may be newer than the snapshot.
+    ///
+    /// In the Redisson format, this also frees a lock that Java holds, but Java learns of that only when its
+    /// `unlock` fails.
+    ///
+    /// On Redlock, a renewal can restore the hold if this call reaches the servers over 5 s apart (or a lease,
+    /// if that is shorter), or if the holder misses their messages. Repeat the call with the same snapshot,
+    /// because a new one could revoke the next holder.
     ///
     /// # Errors
     ///

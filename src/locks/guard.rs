@@ -138,6 +138,9 @@ impl Guard {
     ///
     /// It never changes, and every re-entry in this client reports the same one. Do not mix it
     /// with a multi-lock's [`token`](Self::token) on one resource.
+    ///
+    /// In the Redisson format, an owner that re-enters one name of a multi-lock from another client gets that
+    /// name's own token, so fence such a name with this method.
     pub fn token_of(&self, name: &str) -> Option<i64> {
         self.status().token_of(name)
     }
@@ -150,6 +153,10 @@ impl Guard {
     ///
     /// It is safe anywhere before the commit. Run it first, so that a stale holder fails before it
     /// does any work.
+    ///
+    /// With tokio-postgres, call `transaction.batch_execute(&held.fence()?)`. With sqlx, call
+    /// `raw_sql(AssertSqlSafe(held.fence()?)).execute(&mut *transaction)`. `AssertSqlSafe` is correct here,
+    /// because the statement contains only generated IDs.
     ///
     /// # Errors
     ///
@@ -230,6 +237,13 @@ impl Guard {
     ///
     /// A `time` above 24 hours is clamped to that, with a warning in the log. Within the work of a
     /// call, use [`Held::keep_for`](crate::Held::keep_for).
+    ///
+    /// If the holder has several guards, the lock is kept in this guard's mode. The other guards stay valid,
+    /// and can still be re-entered. In the Redisson format, if several of them call this, a request that timed
+    /// out can arrive late and restore its shorter duration.
+    ///
+    /// On Redlock, the lock is freed early if a majority of the servers restarts meanwhile, even one at a time,
+    /// because a kept lock is not renewed. A server that missed the request counts as restarted.
     ///
     /// # Errors
     ///

@@ -4,7 +4,7 @@
 //!
 //! **The stack.** A debug build copies a future to the stack at each move, and a future that wraps
 //! another is at least as large. So work that passes through several layers is [`boxed`] first.
-//! `tests/engine/large_work.rs` checks the sizes that `docs/reentry-rules.md` promises.
+//! `tests/engine/large_work.rs` checks the sizes that the documentation of `Lock` promises.
 //!
 //! **The compiler's recursion limit.** To prove a future `Send`, rustc descends through every type that
 //! it contains, and our layers would count at each nested call. But rustc checks what an `async` block

@@ -4,6 +4,10 @@
 //! At the end of its range, the server repeats 2^31 - 1 or issues negative numbers. A node with
 //! such a number may wait for older nodes, but is never granted the lock. Its client deletes it
 //! and then the empty parent, which restarts the counter. Tokens do not depend on the counter.
+//!
+//! The recovery waits for the holders to release. Waiters lose their positions, and Curator takes no part.
+//! Acquiring fails with `Refused` if the znode has data or a custom ACL, and with `Unavailable` while it has
+//! other children.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,7 +6,14 @@
 //! counts as a takeover if it follows the end of a lease that was not renewed between two listings.
 //!
 //! The listings run in the background and have no timer, and the result is only logged. A takeover
-//! is missed if the waiter reached the head too late for two listings, or the backend reports no leases.
+//! is missed in these cases:
+//!
+//! * The waiter reached the head too late for two listings, which take a few seconds.
+//! * The holder's lease was only a few seconds, and much shorter than the waiter's.
+//! * The client waits for over 64 names at once.
+//! * The backend reports no leases, which is the case on ZooKeeper.
+//!
+//! In the Redisson format, several waiters can report the same takeover, unless the lock is fair.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
