@@ -14,8 +14,8 @@ impl Lock {
     /// holds that are kept, detached or retained by `keep_free` count as held. On Redlock, so does a
     /// hold that could have a majority with the servers that do not reply.
     ///
-    /// While a Redlock server is slow or down, a hold whose release has not reached another server can
-    /// therefore count for up to a lease. If it is an `Owner`'s re-entry, the owner's siblings wait as long.
+    /// While one Redlock server is slow or down, a hold whose release has not reached a second server therefore
+    /// counts as held until that release arrives, for up to a lease.
     ///
     /// # Errors
     ///

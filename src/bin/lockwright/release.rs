@@ -15,7 +15,7 @@ use crate::{holders, table};
 /// Shows the holders and asks for confirmation. They are notified immediately, but their work may
 /// briefly overlap with the next holder's. Exits with 1 if nothing was released.
 ///
-/// It reads only that lock, so it cannot detect a deadlock, and --json can show one as `stalled`.
+/// This command reads only the named lock, so --json can report a deadlocked lock as `stalled`.
 #[derive(clap::Args)]
 pub struct Release {
     /// The exact lock name (not a pattern)
