@@ -381,6 +381,25 @@ async fn deleted_job_is_no_longer_listed() -> Result {
     assert_record_can_be_deleted(&fixture, &fixture.server.url()).await
 }
 
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn job_is_deleted_by_a_user_that_may_not_read_the_record_of_runners() -> Result {
+    let fixture = Fixture::new().await?;
+    complete(&fixture.client, "report", 1_000_000_000).await?;
+    let rules = "ACL SETUSER ops on >rose &* +@all ~lockwright:{report}* ~lockwright:{report:slot}* \
+        ~lockwright:{lockwright:* ~lockwright:{ops-*";
+    fixture.server.connection().ok(&rules.split_whitespace().collect::<Vec<_>>());
+
+    let url = format!(
+        "redis://ops:rose@127.0.0.1:{}?name=ops",
+        fixture.server.port()
+    );
+    let deleted = fixture.run(&format!("--url {url} reset-slot report --delete --yes")).await?;
+    deleted.assert_error(0, "\"report:runner\" was not deleted");
+    fixture.run("slots report").await?.assert_code(1);
+    Ok(())
+}
+
 /// Like ZooKeeper, etcd cannot delete a fenced value.
 #[cfg(feature = "etcd")]
 #[tokio::test]

@@ -78,7 +78,7 @@ impl ResetSlot {
             let written = if self.delete {
                 // The slot's record goes last, so that the command can be repeated after a failure.
                 let token = guard.token();
-                delete_runner_record(&client, name, token)
+                delete_runner_record_if_allowed(&client, name, token)
                     .and_then(|()| record.delete(token))
                     .await
             } else {
@@ -102,5 +102,23 @@ impl ResetSlot {
             None => format!("reset job {name:?}: it runs at its next scheduled time"),
         });
         Ok(exit::SUCCESS)
+    }
+}
+
+/// A job of `run` needs no right to the runners' record, so a refusal must not keep its slot from being deleted.
+async fn delete_runner_record_if_allowed(
+    client: &Client,
+    job: &str,
+    token: i64,
+) -> std::result::Result<(), LockError> {
+    match delete_runner_record(client, job, token).await {
+        Err(error @ (LockError::Refused(_) | LockError::Lost)) => {
+            output::report(&format!(
+                "warning: if job {job:?} has runners, they can repeat its latest time, because \
+                 \"{job}:runner\" was not deleted: {error}"
+            ));
+            Ok(())
+        }
+        result => result,
     }
 }
