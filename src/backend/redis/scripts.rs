@@ -7,6 +7,7 @@ use sha1_smol::Sha1;
 use super::lock_script::{self, LOCK_SCRIPT};
 use crate::protocol::Strings;
 
+/// Take the source from here, because each further use of the constant can add a copy to the binary.
 pub static LOCK: Script = Script::new(LOCK_SCRIPT);
 pub static INSPECT: Script = Script::new(include_str!("../../../lua/inspect.v2.lua"));
 pub static FENCED: Script = Script::new(include_str!("../../../lua/fenced.v3.lua"));
@@ -26,11 +27,11 @@ pub static REDISSON: Script = Script::new(concat!(
 pub static DETECT_SHARDING: Script = Script::new(include_str!("../../../lua/probe.v2.lua"));
 /// Replaces [`LOCK`] in polling mode.
 pub static POLLING_LOCK: LazyLock<Script> = LazyLock::new(|| {
-    Script::new([include_str!("../../../lua/polling.v2.lua"), LOCK_SCRIPT].concat().leak())
+    Script::new([include_str!("../../../lua/polling.v2.lua"), LOCK.source].concat().leak())
 });
 /// Replaces [`LOCK`] on a cluster.
 pub static CLUSTER_LOCK: LazyLock<Script> =
-    LazyLock::new(|| Script::new(lock_script::for_cluster().leak()));
+    LazyLock::new(|| Script::new(lock_script::for_cluster(LOCK.source).leak()));
 
 pub static ALL: [&Script; 6] = [
     &LOCK,
