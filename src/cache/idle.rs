@@ -58,7 +58,7 @@ impl<T: Send + Sync + 'static> Core<T> {
             *running = Some(Running {
                 limit,
                 start: Self::expire_idle,
-                _task: self.spawn_scans(MIN_INTERVAL.max(limit / SCANS_PER_LIMIT.into())),
+                _task: self.spawn_scans(MIN_INTERVAL.max(limit / u32::from(SCANS_PER_LIMIT))),
             });
         }
     }

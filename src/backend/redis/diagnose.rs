@@ -58,7 +58,7 @@ impl Row {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
         Some(match field("connected_slaves:")?.parse::<u32>().ok()? {
             0 if required == 0 => Self::NoReplicas,
-            count if count <= required.into() => Self::EveryReplica,
+            count if count <= u32::from(required) => Self::EveryReplica,
             _ if required > 0 => Self::SomeReplicas,
             _ if topology == Topology::Cluster => Self::Cluster,
             _ if topology == Topology::Standalone => Self::Endpoint,

@@ -411,7 +411,7 @@ impl LockState {
         static NEXT_TOKEN: AtomicI64 = AtomicI64::new(0);
 
         let used = self.used_permits();
-        if used == 0 || (entry.is_exclusive() && used < entry.request.limit.into()) {
+        if used == 0 || (entry.is_exclusive() && used < u64::from(entry.request.limit)) {
             let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as i64;
             let floor = entry.token_floor().max(self.token + TOKENS_PER_GRANT);
             NEXT_TOKEN.fetch_max(micros.max(floor), Relaxed);
