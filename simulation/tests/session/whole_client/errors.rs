@@ -27,6 +27,8 @@ pub enum Call<'a> {
         nested_waits: Activity,
         /// It has started a load of its own.
         has_loaded: bool,
+        /// The start of an earlier load in its client, beside which its own load has run.
+        beside_since: Option<Instant>,
     },
     Clear,
 }
@@ -103,6 +105,7 @@ impl Caller {
                 started,
                 nested_waits,
                 has_loaded,
+                beside_since,
                 ..
             } => {
                 let waited = started.elapsed();
@@ -111,6 +114,8 @@ impl Caller {
                     && self.world.observer().nested_waits.started - nested_waits.ended >= 2;
                 // A nested load re-enters the read lock of the outer one, and so shares its limit.
                 let load_time = self.in_load_since.map_or(waited, |it| it.elapsed());
+                // So does a load beside another caller's.
+                let load_time = beside_since.map_or(load_time, |it| it.elapsed().max(load_time));
                 waited >= LOOKUP_TIMEOUT
                     || (may_be_in_cycle && waited >= MIN_CYCLE_TIME)
                     || (has_loaded && load_time >= self.load_limit())

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::mem::take;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::caller::{Caller, OnDrop};
 use super::errors::{Call, INVALID_KEY, MIN_LOAD_LIMIT};
-use super::observer::{Activity, Change, Property};
+use super::observer::{Activity, Change, Property, RunningLoad};
 use super::program::{ABSENT, Fault, Form, INVALID, KEYS, Lookup, Mode, PAIR, Step, Tag, Target};
 use crate::cache::{LoadError, TupleKey};
 use crate::engine::CallStack;
@@ -33,6 +33,8 @@ struct Wait {
     locks: Activity,
     loads: Activity,
     has_ended: Arc<AtomicBool>,
+    /// The start of an earlier load of one of its keys, which still ran in its client when its own began.
+    beside_since: Arc<OnceLock<Instant>>,
 }
 
 fn key_of(name: &str) -> &str {
@@ -133,6 +135,7 @@ impl Caller {
             started: wait.started,
             nested_waits,
             has_loaded: has_loaded.into_inner(),
+            beside_since: wait.beside_since.get().copied(),
         };
         let values = match result {
             Ok(values) => values,
@@ -217,6 +220,7 @@ impl Wait {
             locks,
             loads,
             has_ended: Arc::default(),
+            beside_since: Arc::default(),
         }
     }
 
@@ -274,6 +278,10 @@ impl Wait {
         let is_missing = |name: &&str| keys.iter().any(|key| key == key_of(name));
         let names: Vec<_> = self.lookup.keys().into_iter().filter(is_missing).collect();
         let mut rows = Vec::new();
+        let own = RunningLoad {
+            client: self.caller.client,
+            since: Instant::now(),
+        };
         for &name in &names {
             self.caller.event("loads", name);
             let mut observer = world.observer();
@@ -282,6 +290,11 @@ impl Wait {
                 observer.check_exclusion(Target { name, kind }, &self.caller.lineage);
             }
             observer.row(name).loads.started += 1;
+            let running = &mut observer.row(name).running_loads;
+            if let Some(earlier) = running.iter().find(|it| it.client == own.client) {
+                self.beside_since.get_or_init(|| earlier.since);
+            }
+            running.push(own);
             rows.push((key_of(name).to_owned(), observer.row(name).value));
         }
         let since = *self.caller.in_load_since.get_or_insert_with(Instant::now);
@@ -292,6 +305,8 @@ impl Wait {
             for name in &names {
                 let row = observer.row(name);
                 row.loads.ended += 1;
+                let position = row.running_loads.iter().position(|it| *it == own);
+                row.running_loads.remove(position.expect("it was added above"));
                 row.cancelled_at = is_cancelled.then(Instant::now).or(row.cancelled_at);
             }
         });

@@ -225,6 +225,13 @@ fn paused_load_may_exceed_the_timeout_of_its_lock() {
     run(seed, &generate_ported(seed)).unwrap();
 }
 
+/// Two loads wait for each other, so one runs the other's key itself. That load is cancelled with the first.
+#[test]
+fn load_beside_a_slow_one_shares_its_limit() {
+    let seed = 1083226556943;
+    run(seed, &generate_ported(seed)).unwrap();
+}
+
 /// Other applications never let the server rest, so the releases of 60 entries outlast a lease.
 #[test]
 fn dropped_cache_is_released_once_the_server_has_time() {

@@ -82,6 +82,13 @@ pub struct Row {
     pub loads: Activity,
     /// When a slow load was last cancelled.
     pub cancelled_at: Option<Instant>,
+    pub running_loads: Vec<RunningLoad>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub struct RunningLoad {
+    pub client: usize,
+    pub since: Instant,
 }
 
 #[derive(Clone, Copy)]

@@ -2,8 +2,8 @@
 //!
 //! Jobs queue one by one behind a gate, and one fault strikes while they run. The only jobs that may be
 //! passed are those of the manual's exceptions that can occur here: their runner is still away, or it
-//! has relaxed its rechecks and has yet to notice a flush, or has let a hold from a snapshot expire.
-//! The queue must also keep moving.
+//! has relaxed its rechecks and has yet to notice a flush, or has let a hold from a snapshot expire, or
+//! still runs a job that a snapshot has put back into the queue. The queue must also keep moving.
 
 mod returns;
 
@@ -150,12 +150,27 @@ struct Aftermath {
     /// The runners whose jobs may be passed, until `excused_until`.
     excused: BTreeSet<usize>,
     excused_until: Instant,
-    /// When a runner has let a hold expire. That evicts its waiters, which return only once.
+    /// When a runner has let a hold or a grace period expire. That evicts its waiters, which return only once.
     evicted_at: BTreeMap<usize, Instant>,
     max_idle: Duration,
 }
 
 impl Aftermath {
+    /// A running job that a snapshot has put back into the queue sends no sign of life as the head. If it
+    /// outlasts the grace period, the other waiters of its runner are evicted.
+    fn evict_behind_running_jobs(&mut self, in_snapshot: &[Job]) {
+        let earliest = self.ended_at - RECONNECT_TIME + GRACE_PERIOD;
+        for job in in_snapshot {
+            if job
+                .started
+                .is_some_and(|it| it < self.retries.start && it + job.length > earliest)
+            {
+                let evicted_at = self.evicted_at.entry(job.runner).or_insert(earliest);
+                *evicted_at = earliest.min(*evicted_at);
+            }
+        }
+    }
+
     /// Returns whether a later job whose turn comes at `turn` may pass `job`.
     fn excuses(&self, job: &Job, turn: Instant) -> bool {
         (self.excused.contains(&job.runner) && turn < self.excused_until)
@@ -495,6 +510,9 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
     if !rechecks.keeps_order_through(fault) {
         return Ok(());
     }
+    if fault == Fault::Outage(Data::OldSnapshot) {
+        aftermath.evict_behind_running_jobs(&jobs[..=snapshot_after]);
+    }
     site.check_order(&jobs, &aftermath).map_err(describe)?;
     tally.add(&jobs, &aftermath);
     let idle = site.idle_time(&jobs, aftermath.ended_at);
@@ -567,6 +585,13 @@ fn returning_runner_is_not_evicted_again() {
         run(17522330850340, Fault::Absence, Rechecks::Regular, tally),
         Ok(())
     );
+}
+
+/// The snapshot lacks a waiter, which returns. It is then evicted behind its runner's lost job, and joins at the back.
+#[test]
+fn waiter_behind_a_job_from_a_snapshot_returns_only_once() {
+    let (fault, tally) = (Fault::Outage(Data::OldSnapshot), &mut Tally::default());
+    assert_eq!(run(1083226557097, fault, Rechecks::Regular, tally), Ok(()));
 }
 
 /// A job is granted just before an evicted runner repeats its requests, and polls about 200 ms later.
