@@ -137,6 +137,9 @@ fn exit_sends_only_the_drivers_greeting_before_its_releases() -> Result {
     let voters: [Server; 3] = std::array::from_fn(|_| Server::start());
     let proxies = voters.each_ref().map(aged_proxy);
     let hosts = proxies.each_ref().map(|it| format!("127.0.0.1:{}", it.port()));
+    // The exit waits only for a majority, which must include the monitored server, however slow.
+    proxies[0].delay(100 * MILLI);
+    proxies[2].refuse(true);
     for (url, server) in [
         (server.url(), &server),
         (server.url() + "?polling=true", &server),
