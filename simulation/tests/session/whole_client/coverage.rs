@@ -1,9 +1,10 @@
 //! Counts the branches that matter, by the events that they log.
 
 use std::fmt::Debug;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
+use tokio::time::Instant;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::set_default;
@@ -38,6 +39,7 @@ const CYCLE_WARNING: &str = "nest locks in one order";
 pub struct Coverage {
     branches: Vec<Branch>,
     cycle_warnings: AtomicU64,
+    last_cycle_warning: Mutex<Option<Instant>>,
 }
 
 struct Branch {
@@ -61,6 +63,7 @@ impl Coverage {
         Self {
             branches: branches.iter().map(branch).collect(),
             cycle_warnings: AtomicU64::new(0),
+            last_cycle_warning: Mutex::default(),
         }
     }
 
@@ -72,6 +75,10 @@ impl Coverage {
 
     pub fn cycle_warnings(&self) -> u64 {
         self.cycle_warnings.load(Relaxed)
+    }
+
+    pub fn last_cycle_warning(&self) -> Option<Instant> {
+        *self.last_cycle_warning.lock().unwrap()
     }
 
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
@@ -87,6 +94,7 @@ impl Visit for &Coverage {
                 branch.count.fetch_add(1, Relaxed);
             } else if message.contains(CYCLE_WARNING) {
                 self.cycle_warnings.fetch_add(1, Relaxed);
+                *self.last_cycle_warning.lock().unwrap() = Some(Instant::now());
             }
         }
     }

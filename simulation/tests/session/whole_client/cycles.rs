@@ -292,3 +292,12 @@ fn outage_ends_a_cycle_through_a_queued_writer() {
     program.disturbance = Some(Disturbance::Reconnect { after: 20 * SECOND });
     assert_eq!(program.run(&log), Ending::BrokenCycle);
 }
+
+/// A stall ends this program's cycle while the last reply of a search is on its way.
+#[test]
+fn search_can_report_a_cycle_that_has_just_ended() {
+    let log = Arc::<Coverage>::default();
+    let _counting = log.install();
+    fastrand::seed(2_890_889_276_310);
+    assert_eq!(Program::generate().run(&log), Ending::BrokenCycle);
+}

@@ -1,12 +1,14 @@
 //! Notices a reader that passes a queued writer because of an outage.
 //!
 //! A writer that is not fair loses its position if it is silent for too long. The reader behind it then
-//! enters, which can end a real cycle. So the warnings up to that moment are no false alarms.
+//! enters, which can end a real cycle. So the warnings up to that moment are no false alarms, and nor
+//! are those of the searches that are then under way.
 
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::time::Instant;
 
+use crate::engine::cache_timing::MIN_CYCLE_TIME;
 use crate::protocol::Kind;
 use crate::whole_client::coverage::Coverage;
 use crate::whole_client::program::Target;
@@ -16,7 +18,7 @@ pub struct Overtaking {
     outage_end: Option<Instant>,
     log: Arc<Coverage>,
     writers: Mutex<Vec<Weak<Waiter>>>,
-    excused_warnings: Mutex<u64>,
+    passed_at: Mutex<Option<Instant>>,
 }
 
 /// Exists until its call has entered or failed.
@@ -31,7 +33,7 @@ impl Overtaking {
             outage_end,
             log: log.clone(),
             writers: Mutex::default(),
-            excused_warnings: Mutex::new(log.cycle_warnings()),
+            passed_at: Mutex::default(),
         })
     }
 
@@ -54,11 +56,13 @@ impl Overtaking {
             && self.outage_end.is_some_and(|end| wait.contains(&end))
             && self.writers.lock().unwrap().iter().filter_map(Weak::upgrade).any(is_ahead)
         {
-            *self.excused_warnings.lock().unwrap() = self.log.cycle_warnings();
+            *self.passed_at.lock().unwrap() = Some(Instant::now());
         }
     }
 
     pub fn excuses_every_warning(&self) -> bool {
-        *self.excused_warnings.lock().unwrap() == self.log.cycle_warnings()
+        // No search uses a listing that is older than this.
+        let excused_until = self.passed_at.lock().unwrap().map(|at| at + MIN_CYCLE_TIME);
+        excused_until.is_some_and(|end| self.log.last_cycle_warning() <= Some(end))
     }
 }
