@@ -10,7 +10,7 @@ use support::time::with_timeout;
 use crate::Result;
 
 /// The key is not looked up again. The lease is so long that the writer cannot revoke the hold, and a
-/// fair writer stays in the queue, as those of the first releases do.
+/// fair writer stays in the queue.
 async fn assert_writer_gets_its_key(port: u16, url_at: impl Fn(u16) -> String) -> Result {
     let proxy = Proxy::to(port);
     let reader = Client::connect(url_at(proxy.port())).await?;

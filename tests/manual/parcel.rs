@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use lockwright::LockError;
 use support::database::{
-    FENCE_BY_HAND, connect, create_database, create_tables, until, until_blocked,
+    connect, create_database, create_tables, until, until_blocked,
 };
 use support::failures::Failure;
 use support::service::Service;
@@ -87,7 +87,6 @@ impl Parcel {
     pub async fn create_in(url: String) -> Result<Self> {
         let (id, database) = (fastrand::i64(0..i64::MAX), connect(&url).await?);
         create_tables(&database, &["writing.md"]).await?;
-        database.batch_execute(FENCE_BY_HAND).await?;
         let tables = format!(
             "CREATE TABLE parcel AS SELECT {id}::bigint AS id, false AS shipped;
             CREATE TABLE shipment AS SELECT 1::bigint AS id, {id}::bigint AS parcel"

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::database::{FENCE_BY_HAND, Servers, create_tables};
+use crate::database::{Servers, create_tables};
 use crate::failures::{Failure, Network, run_each};
 use crate::service::Service;
 use crate::time::with_timeout_after;
@@ -118,7 +118,6 @@ impl<H: BookingHost> Case<H> {
     ) -> Result<Self> {
         let mut servers = Servers::start_on(postgres).await?;
         create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
-        servers.database.batch_execute(FENCE_BY_HAND).await?;
         // The long lease keeps an expiry from passing for a release.
         let host_dies = matches!(failure, Failure::HostIsKilled | Failure::HostGoesSilent);
         let lease = if host_dies { "?lease=6s" } else { "?lease=5m" };

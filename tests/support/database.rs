@@ -14,9 +14,6 @@ use crate::time::with_timeout;
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
-/// The table of the writes by hand that applications have copied from earlier manuals.
-pub const FENCE_BY_HAND: &str = "CREATE TABLE fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL)";
-
 /// What the hosts of one test share: Redis for their locks, and an empty database for their data.
 pub struct Servers {
     pub redis: Server,

@@ -192,7 +192,7 @@ async fn namespaces_need_separate_tables() -> Result<()> {
     write_with_earlier_token("other_fence").await
 }
 
-/// A write with the fence that an application has copied from the manual of 0.1.10.
+/// A write with the fence of "By hand on PostgreSQL", in a table of the application's own.
 fn write_by_hand(
     host: &Host,
     id: i64,

@@ -5,12 +5,11 @@ use std::sync::OnceLock;
 
 use lockwright::KeyedCache;
 use sqlx::{Executor, query};
-use support::database::{FENCE_BY_HAND, Servers, create_tables, until};
+use support::database::{Servers, create_tables, until};
 use support::failures::{Failure, REFUSED_STATEMENT};
 use support::time::with_timeout;
 use tokio::task::JoinHandle;
 
-use super::earlier::run_jobs;
 use super::*;
 use crate::parcel::WORK_LIMIT;
 
@@ -48,30 +47,19 @@ pub async fn deploy(tx: &mut PgConnection, version: String) -> Result<()> {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-pub enum Program {
-    Runner,
-    EarlierLoop,
-}
-
 pub struct Host {
     pub stop: CancellationToken,
     pub process: JoinHandle<()>,
 }
 
 impl Host {
-    pub async fn start(program: Program, redis_url: &str, postgres_url: &str) -> Result<Self> {
+    pub async fn start(redis_url: &str, postgres_url: &str) -> Result<Self> {
         let (client, stop) = (Client::connect(redis_url).await?, CancellationToken::new());
         let (pool, signal) = (PgPool::connect_lazy(postgres_url)?, stop.clone());
         let process = tokio::spawn(async move {
-            match program {
-                Program::Runner => {
-                    let runner = spawn_deploys(&client, pool).expect("a valid runner");
-                    signal.cancelled().await;
-                    runner.stop().await;
-                }
-                Program::EarlierLoop => run_jobs(client.clone(), pool, signal).await,
-            }
+            let runner = spawn_deploys(&client, pool).expect("a valid runner");
+            signal.cancelled().await;
+            runner.stop().await;
             client.close().await;
         });
         Ok(Self { stop, process })
@@ -85,28 +73,17 @@ impl Host {
 
 pub struct Fleet {
     pub servers: Servers,
-    pub program: Program,
 }
 
 impl Fleet {
     pub async fn start(servers: Servers) -> Result<Self> {
-        Self::start_with(Program::Runner, servers).await
-    }
-
-    pub async fn start_with(program: Program, servers: Servers) -> Result<Self> {
         create_tables(&servers.database, &["writing.md", "fair-queues.md"]).await?;
-        servers.database.batch_execute(FENCE_BY_HAND).await?;
         servers.database.batch_execute(RECORDS).await?;
-        Ok(Self { servers, program })
+        Ok(Self { servers })
     }
 
     pub async fn host(&self) -> Result<Host> {
-        Host::start(
-            self.program,
-            &self.servers.redis.url(),
-            &self.servers.database_url,
-        )
-        .await
+        Host::start(&self.servers.redis.url(), &self.servers.database_url).await
     }
 
     pub async fn submit(&self, versions: RangeInclusive<i64>) -> Result<()> {

@@ -1,6 +1,5 @@
 //! The code of `docs/fair-queues.md`. Its tests are in the modules below.
 
-mod earlier;
 mod fleet;
 mod pool;
 mod queue;

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use super::fleet::Fleet;
 use super::queue::NO_LIMIT;
 use super::*;
-use crate::writing_by_hand::postgres::program::fence;
+use crate::writing_by_hand::postgres::Statements;
 
 extracted!("docs/recipes.md", run_in_pool);
 
@@ -16,7 +16,7 @@ extracted!("docs/recipes.md", run_in_pool);
 async fn write(database_url: String, held: Held) -> Result<()> {
     let mut connection = connect(&database_url).await?;
     let transaction = connection.transaction().await?;
-    fence(&transaction, held.name(), held.token()).await?;
+    Statements::read()?.fence(&transaction, held.name(), held.token()).await?;
     let deploy = "INSERT INTO deployed VALUES (nextval('runs'), 1);
         SELECT pg_advisory_xact_lock_shared(1)";
     transaction.batch_execute(deploy).await?;

@@ -1,16 +1,15 @@
 //! The recipes for jobs.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Result, bail};
-use futures_util::future::{join_all, try_join_all};
+use anyhow::Result;
+use futures_util::future::try_join_all;
 use lockwright::{Client, Lock, LockError};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Job, hosts};
-use crate::scheduled_jobs::earlier::{back_up, report, sync};
 
 extracted!("docs/recipes.md", run_urgent, run_bulk);
 extracted!("src/locks/permits.rs", pool, set_pool_size);
@@ -44,66 +43,6 @@ impl Jobs {
 
 fn minute(number: u32) -> SystemTime {
     UNIX_EPOCH + number * MINUTE
-}
-
-#[tokio::test(start_paused = true)]
-async fn overrun_leaves_no_backlog() -> Result<()> {
-    let (hosts, ran) = (hosts().await?, Arc::new(Mutex::new(Vec::new())));
-    let tick = async |host, number| {
-        sleep(number * MINUTE).await;
-        let ran = ran.clone();
-        let job = async move {
-            ran.lock().unwrap().push(number);
-            sleep(if number == 1 {
-                17 * MINUTE / 2
-            } else {
-                MINUTE / 2
-            })
-            .await;
-            Ok(())
-        };
-        sync(host, minute(number), job).await
-    };
-    let ticks = (1..=11).flat_map(|number| hosts.iter().map(move |host| (host, number)));
-    try_join_all(ticks.map(|(host, number)| tick(host, number))).await?;
-    sync(&hosts[2], minute(11), async {
-        bail!("a late host ran the slot again")
-    })
-    .await?;
-    assert_eq!(*ran.lock().unwrap(), [1, 10, 11]);
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn failure_is_reported_once_and_not_retried() -> Result<()> {
-    let (hosts, attempts) = (hosts().await?, Jobs::default());
-    let job = || {
-        let attempt = attempts.job();
-        async {
-            attempt.await?;
-            bail!("card declined")
-        }
-    };
-    for number in 1..=2 {
-        let outcomes = join_all(hosts.iter().map(|host| report(host, minute(number), job()))).await;
-        assert_eq!(
-            outcomes.iter().filter(|outcome| outcome.is_err()).count(),
-            1
-        );
-        assert_eq!(attempts.finished(), number);
-    }
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn schedules_run_separately_and_never_overlap() -> Result<()> {
-    let (hosts, jobs) = (hosts().await?, Jobs::default());
-    let midnight = hosts.iter().flat_map(|host| {
-        ["hourly", "daily"].map(|schedule| back_up(host, schedule, minute(24 * 60), jobs.job()))
-    });
-    try_join_all(midnight).await?;
-    assert_eq!(jobs.finished(), 2);
-    Ok(())
 }
 
 #[tokio::test(start_paused = true)]

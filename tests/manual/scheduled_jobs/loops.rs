@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use support::failures::{Failure, run_each};
 use tokio::time::{pause, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::recipes::hosts;
 
@@ -83,27 +82,6 @@ fn failed_job_does_not_end_the_runner() {
         let _runner = spawn_jobs(&hosts().await?[0])?;
         sleep(2 * JOB_LIMIT).await;
         assert_eq!(RUNS.take(), []);
-        Ok(())
-    });
-}
-
-#[test]
-fn failed_job_does_not_end_the_queued_ones() {
-    use super::earlier::{JOB_LIMIT, run_all};
-
-    run_each(&OWN_FAILURES, async |failure| {
-        pause();
-        let queue = hosts().await?[0].fair_lock("jobs");
-        let jobs = [None, Some(failure), None].into_iter().map(|it| job(it, JOB_LIMIT));
-        let results = timeout(
-            2 * JOB_LIMIT,
-            run_all(queue, CancellationToken::new(), jobs),
-        )
-        .await?;
-        assert!(
-            matches!(results[..], [Ok(true), Err(_), Ok(true)]),
-            "{results:?}"
-        );
         Ok(())
     });
 }

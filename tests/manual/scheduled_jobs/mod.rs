@@ -2,7 +2,6 @@
 //! a job" in `docs/queue-reference.md` covers every taught write and job, so [`effects`] runs those
 //! of all pages.
 
-pub mod earlier;
 mod effects;
 mod loops;
 mod reports;

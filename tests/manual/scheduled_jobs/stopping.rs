@@ -1,15 +1,14 @@
-//! A submitted job and a tick of `call_once`, which stop without cancelling their work.
+//! A submitted job, which stops without cancelling its work.
 
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::Lock;
 use tokio::time::{Instant, sleep};
 
-use super::earlier::run_slot;
 use crate::recipes::{Job, hosts};
 
 extracted!("docs/fair-queues.md", run);
@@ -46,25 +45,5 @@ async fn queued_job_leaves_at_once_and_running_job_finishes() -> Result<()> {
         sleep(120 * SECOND).await;
         assert_eq!(finished.load(SeqCst), 1);
     }
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn idle_host_stops_at_once_while_another_finishes_the_slot() -> Result<()> {
-    let (hosts, finished) = (hosts().await?, Arc::default());
-    let (slot, started) = (SystemTime::now(), Instant::now());
-    let tick = async |host: usize| {
-        run_slot(
-            hosts[host].lock("invoices"),
-            slot,
-            sleep(SECOND),
-            job(&finished),
-        )
-        .await?;
-        anyhow::Ok(started.elapsed().as_secs())
-    };
-    assert_eq!(tokio::try_join!(tick(0), tick(1))?, (60, 1));
-    tick(2).await?;
-    assert_eq!(finished.load(SeqCst), 1);
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use support::database::{FENCE_BY_HAND, Servers, create_tables};
+use support::database::{Servers, create_tables};
 use support::time::with_timeout;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -72,7 +72,6 @@ impl Deployment {
     pub async fn start() -> Result<Self> {
         let servers = Servers::start().await?;
         create_tables(&servers.database, &["writing.md", "web-services.md"]).await?;
-        servers.database.batch_execute(FENCE_BY_HAND).await?;
         servers.database.batch_execute(PAUSE_COMMITS).await?;
         Ok(Self { servers })
     }

@@ -18,7 +18,7 @@ impl BookingHost for Host {
 
 impl BookingHost for ByHand {
     const BOOKINGS: &str = "booking";
-    const FENCES: &str = "fence";
+    const FENCES: &str = "lockwright_fence";
 
     fn port(&self) -> u16 {
         self.0.port

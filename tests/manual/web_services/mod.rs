@@ -9,7 +9,7 @@ use forms::charge_and_record;
 
 extracted!("docs/web-services.md", rs_blocks);
 
-/// Follows "A payment", which had this code until 0.1.11.
+/// Follows the advice of "A payment".
 async fn pay(
     State((client, pool)): State<(Client, PgPool)>,
     Path((order, account)): Path<(i64, i64)>,

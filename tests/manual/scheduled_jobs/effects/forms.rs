@@ -1,4 +1,4 @@
-//! Every form of a write or a job that the manual teaches, or has taught.
+//! Every form of a write or a job that the manual teaches.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use super::invoices::{BATCH, Invoices};
 use super::{SCENARIO_LIMIT, taught};
 use crate::recipes::{jobs, rate, services, triggers};
-use crate::scheduled_jobs::{earlier, stopping};
+use crate::scheduled_jobs::stopping;
 
 /// A column of the manual's table.
 #[derive(Clone, Copy, PartialEq)]
@@ -67,8 +67,6 @@ pub struct Form {
     pub permits: Option<u32>,
     /// Whether the second host holds another lock in an enclosing call while it waits.
     pub waits_under_lock: bool,
-    /// Whether a failed job completes its slot, so that no host continues it.
-    pub records_failure: bool,
     /// Whether the request after the work is the release that leaves a receipt on Redis.
     pub leaves_receipt: bool,
     /// How long the lock is kept after the work. A retry that comes later finds it gone.
@@ -89,7 +87,6 @@ impl Form {
             queue: None,
             permits: None,
             waits_under_lock: false,
-            records_failure: false,
             leaves_receipt: false,
             kept_for: None,
             run: Rc::new(move |call| run(call).boxed_local()),
@@ -108,11 +105,6 @@ impl Form {
 
     fn waits_under_lock(mut self) -> Self {
         self.waits_under_lock = true;
-        self
-    }
-
-    fn records_failure(mut self) -> Self {
-        self.records_failure = true;
         self
     }
 
@@ -273,26 +265,6 @@ fn short_jobs() -> Vec<Form> {
             taught::hourly(&call.client, call.invoices.job()).await
         })
         .waits_for("invoices"),
-        Form::new("schedule that stops", ShortJob, |call| async move {
-            let stop = pending::<()>();
-            earlier::run_slot(call.lock(), slot(), stop, call.invoices.job())
-                .await
-                .map(drop)
-        })
-        .waits_for("invoices")
-        .takes_lock(),
-        Form::new("skip ticks", ShortJob, |call| async move {
-            earlier::sync(&call.client, slot(), call.invoices.job()).await
-        }),
-        Form::new("no retry", ShortJob, |call| async move {
-            earlier::report(&call.client, slot(), call.invoices.job()).await
-        })
-        .waits_for("report")
-        .records_failure(),
-        Form::new("two schedules", ShortJob, |call| async move {
-            earlier::back_up(&call.client, "daily", slot(), call.invoices.job()).await
-        })
-        .waits_for("backup:daily"),
     ]
 }
 
@@ -335,7 +307,7 @@ pub fn bare_guard() -> Form {
     })
 }
 
-/// What 0.1.6 taught for a scheduled job of any length.
+/// The two calls of "Once per schedule slot" in the wrong order, which the checks must reject.
 pub fn whole_job_within_call_once(shape: Shape) -> Form {
     let form = Form::new("whole job within call_once", shape, |call| async move {
         let lock = call.lock();

@@ -35,8 +35,6 @@ async fn measure(form: &Form, fault: Fault) -> Result<Effects> {
 async fn check_taught_forms(fault: Fault) -> Result<()> {
     let mut forms = forms::taught();
     forms.retain(|form| form.takes_lock || fault != Fault::MaxHold);
-    let is_error = matches!(fault, Fault::FailedWrite(failure) if failure != Failure::WorkPanics);
-    forms.retain(|form| !form.records_failure || !is_error);
     let check = |form: Form| async move {
         let effects = measure(&form, fault).await?;
         assert_eq!(

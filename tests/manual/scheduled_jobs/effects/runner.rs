@@ -1,14 +1,12 @@
-//! `examples/invoice_runner.rs` on two hosts, and the loop that it had before `spawn_every`. Each
-//! finishes the job after each fault. `tests/examples` checks the signals.
+//! `examples/invoice_runner.rs` on two hosts, which finish the job after each fault. `tests/examples`
+//! checks the signals.
 
 use std::future::pending;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
-use futures_util::FutureExt;
-use lockwright::{Client, JobRunner, Lock, current_slot};
+use lockwright::{Client, JobRunner, Lock};
 use support::failures::{Failure, run_each};
 use tokio::time::{pause, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -22,80 +20,29 @@ use crate::scheduled_jobs::reports::shut_down;
 extracted!("examples/invoice_runner.rs", PERIOD, STEP_LIMIT);
 extracted!("examples/invoice_runner.rs", schedule_invoices, send_unsent);
 
-const EARLIER_PERIOD: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_secs(5);
-
-async fn run_every_slot(lock: &Lock, invoices: &Invoices) -> Result<()> {
-    loop {
-        let slot = current_slot(EARLIER_PERIOD)?;
-        let job = |_| catch_panic(send_unsent(lock.clone(), invoices.clone()));
-        while let Err(error) = lock.call_once(slot, job).await {
-            eprintln!("the job has failed, and will be retried: {error:#}");
-            sleep(RETRY_DELAY).await;
-        }
-        println!("the slot is completed");
-        // After a run that has outlasted its period, the latest slot starts at once.
-        let until_next = (slot + EARLIER_PERIOD).duration_since(SystemTime::now());
-        sleep(until_next.unwrap_or_default()).await;
-    }
-}
-
-async fn catch_panic(job: impl Future<Output = Result<()>>) -> Result<()> {
-    let outcome = AssertUnwindSafe(job).catch_unwind().await;
-    outcome.unwrap_or_else(|_| bail!("the job has panicked"))
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Program {
-    Runner,
-    EarlierLoop,
-}
-
-impl Program {
-    const ALL: [Self; 2] = [Self::Runner, Self::EarlierLoop];
-
-    /// Returns only if the program has ended by itself.
-    async fn run(
-        self,
-        client: &Client,
-        invoices: Invoices,
-        stop: &CancellationToken,
-    ) -> Result<()> {
-        match self {
-            Self::Runner => {
-                let _runner = schedule_invoices(client, invoices)?;
-                stop.cancelled().await;
-                client.close().await;
-            }
-            Self::EarlierLoop => {
-                let lock = client.lock("invoices");
-                let run = run_every_slot(&lock, &invoices);
-                if let Some(result) = stop.run_until_cancelled(run).await {
-                    return result;
-                }
-            }
-        }
-        pending().await
-    }
+/// Returns only if the runner cannot start.
+async fn run(client: &Client, invoices: Invoices, stop: &CancellationToken) -> Result<()> {
+    let _runner = schedule_invoices(client, invoices)?;
+    stop.cancelled().await;
+    client.close().await;
+    pending().await
 }
 
 /// Calls `fault` within a write of the first host, and returns once every invoice is marked.
 async fn run_through(
-    program: Program,
     stop_first: &CancellationToken,
     fault: impl AsyncFnOnce(&Arc<Ledger>, &[Client]) -> Result<()>,
 ) -> Result<Effects> {
     let (hosts, ledger) = (hosts().await?, Ledger::new(BATCH));
-    let first = program.run(&hosts[0], ledger.open(Host::First), stop_first);
+    let first = run(&hosts[0], ledger.open(Host::First), stop_first);
     let second = async {
         until(|| ledger.is_paused()).await;
-        program
-            .run(
-                &hosts[1],
-                ledger.open(Host::Second),
-                &CancellationToken::new(),
-            )
-            .await
+        run(
+            &hosts[1],
+            ledger.open(Host::Second),
+            &CancellationToken::new(),
+        )
+        .await
     };
     let test = async {
         until(|| ledger.is_paused()).await;
@@ -120,19 +67,13 @@ async fn database_outage_repeats_one_invoice() -> Result<()> {
         ledger.set_down(false);
         Ok(())
     };
-    for program in Program::ALL {
-        let effects = run_through(program, &CancellationToken::new(), outage).await?;
-        assert_eq!(effects.repeated, 1, "{program:?}");
-    }
+    let effects = run_through(&CancellationToken::new(), outage).await?;
+    assert_eq!(effects.repeated, 1);
     Ok(())
 }
 
 #[test]
 fn each_failure_repeats_at_most_one_invoice() {
-    Program::ALL.into_iter().for_each(check_each_failure);
-}
-
-fn check_each_failure(program: Program) {
     run_each(&Failure::ALL, async |failure| {
         pause();
         let stop_first = CancellationToken::new();
@@ -157,13 +98,12 @@ fn check_each_failure(program: Program) {
             }
             Ok(())
         };
-        let effects = run_through(program, &stop_first, inject).await?;
+        let effects = run_through(&stop_first, inject).await?;
         assert_eq!(
             effects.repeated,
-            usize::from(failure != Failure::CallerHangsUp),
-            "{program:?}"
+            usize::from(failure != Failure::CallerHangsUp)
         );
-        assert!(effects.has_second_run, "{program:?}");
+        assert!(effects.has_second_run);
         Ok(())
     });
 }
@@ -179,10 +119,8 @@ async fn backend_outage_repeats_nothing() -> Result<()> {
         links.iter().for_each(|link| link.end_outage());
         Ok(())
     };
-    for program in Program::ALL {
-        let effects = run_through(program, &CancellationToken::new(), outage).await?;
-        assert_eq!(effects.repeated, 0, "{program:?}");
-    }
+    let effects = run_through(&CancellationToken::new(), outage).await?;
+    assert_eq!(effects.repeated, 0);
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! The page's program on MariaDB. `scripts/nightly mysql` runs the same tests on MySQL.
 
-mod earlier_statements;
+mod caches;
 mod rows;
 mod rules;
 

@@ -50,12 +50,6 @@ async fn waits_for_a_row_and_for_a_table_are_limited() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-#[ignore = "needs MariaDB"]
-async fn statements_of_earlier_manuals_still_work() -> Result<()> {
-    earlier_statements::check().await
-}
-
 async fn write_fails_behind(blocker: &str) -> Result<()> {
     let (mut parcel, host) = start().await?;
     for statement in blocker.split(';') {

@@ -1,4 +1,6 @@
-//! A service around the middleware of "Handlers that borrow", as the page taught it until 0.1.11.
+//! A service around the middleware of "Handlers that borrow". It follows that section's list.
+
+use std::time::Duration;
 
 use axum::extract::Path;
 use axum::routing::put;
@@ -6,6 +8,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::*;
+use crate::parcel::WORK_LIMIT;
 use crate::web_services::deployment::{Host, ROUTE};
 
 async fn book(client: &Client, pool: &Pool, seat: i64, customer: i64) -> Result<StatusCode> {
@@ -15,7 +18,7 @@ async fn book(client: &Client, pool: &Pool, seat: i64, customer: i64) -> Result<
         acquired => acquired?,
     };
     let booking = insert_booking(pool, guard.name(), guard.token(), seat, customer);
-    let status = timeout(WRITE_LIMIT, booking).await??;
+    let status = timeout(WORK_LIMIT, booking).await??;
     guard.unlock().await?;
     Ok(status)
 }
@@ -49,8 +52,9 @@ async fn insert_booking(
 ) -> Result<StatusCode> {
     let mut connection = pool.get().await?;
     let transaction = connection.transaction().await?;
-    transaction.batch_execute(SET_LIMITS).await?;
-    fence(&transaction, lock_name, token).await?;
+    let statements = Statements::read()?;
+    transaction.batch_execute(&statements.limits).await?;
+    statements.fence(&transaction, lock_name, token).await?;
 
     let select = "SELECT customer FROM booking WHERE seat = $1";
     match transaction.query_opt(select, &[&seat]).await? {
