@@ -1,4 +1,4 @@
-//! What the tests in `failures` and `tenants` need of the library under test, which here is sqlx.
+//! What the tests in `failures`, `rules` and `tenants` need of the library under test, which here is sqlx.
 
 use anyhow::Result;
 use futures_util::future::BoxFuture;

@@ -5,22 +5,19 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::FutureExt;
-use sqlx::PgTransaction;
 use support::time::with_timeout;
 
-use crate::fixture::{World, sql, version};
+use crate::fixture::{VERSION, World, version};
+use crate::library::{Tx, execute, query};
 
 /// Sets every account's version to 7, runs `lookups`, and rolls back.
-async fn in_failing_work(
-    world: &World,
-    lookups: impl AsyncFnOnce(&mut PgTransaction<'_>) -> Result<()>,
-) {
+async fn in_failing_work(world: &World, lookups: impl AsyncFnOnce(&mut Tx<'_>) -> Result<()>) {
     let write = world
         .a
         .cache
         .write(&0)
         .transaction(&world.a.fenced(), async |tx| -> Result<()> {
-            sql(&mut **tx, "UPDATE account SET version = 7").await?;
+            execute(tx, "UPDATE account SET version = 7").await?;
             lookups(tx).await?;
             bail!("rolled back")
         });
@@ -40,14 +37,14 @@ async fn miss_stores_nothing() -> Result<()> {
     );
     in_failing_work(&world, async |tx| {
         for id in [0, 1] {
-            assert_eq!(*cache.get(&id, version(&mut **tx, id)).await?, 7);
+            assert_eq!(*cache.get(&id, query(tx, VERSION, &[id])).await?, 7);
         }
-        assert_eq!(*single.get(version(&mut **tx, 1)).await?, 7);
-        let inner = async { Ok(*cache.get(&3, version(&mut **tx, 3)).await?) };
+        assert_eq!(*single.get(query(tx, VERSION, &[1])).await?, 7);
+        let inner = async { Ok(*cache.get(&3, query(tx, VERSION, &[3])).await?) };
         assert_eq!(*cache.get::<anyhow::Error>(&2, inner).await?, 7);
 
         // These futures cannot borrow, but the functions that create them can.
-        let seen = version(&mut **tx, 4).await?;
+        let seen = query(tx, VERSION, &[4]).await?;
         assert_eq!(*cache.get_with(&4, || ready(anyhow::Ok(seen))).await?, 7);
         assert_eq!(*single.get_with(|| ready(anyhow::Ok(seen))).await?, 7);
         let mut loads = 0;
@@ -116,7 +113,7 @@ async fn changed_pauses() -> Result<()> {
     let world = World::new().await?;
     let single = world.a.client.rw_lock("single").cached::<i64>();
     in_failing_work(&world, async |tx| {
-        let seen = single.get(version(&mut **tx, 1)).await?;
+        let seen = single.get(query(tx, VERSION, &[1])).await?;
         assert!(single.changed(&seen).now_or_never().is_none());
         Ok(())
     })

@@ -6,12 +6,12 @@ use anyhow::Result;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockwright::{CallPath, Client, LockError, Owner};
-use sqlx::PgTransaction;
 use support::logs;
 use support::time::{eventually, with_timeout};
 use tokio::time::timeout;
 
-use crate::fixture::{Claim, Host, Paused, SECOND, World, increment, until, version};
+use crate::fixture::{Claim, Host, Paused, SECOND, VERSION, World, increment, until};
+use crate::library::{Tx, query};
 
 const MAX_KEYS: i64 = 65_536;
 
@@ -21,7 +21,7 @@ fn write_as_job(
     between: impl Future<Output = Result<()>> + Send + 'static,
 ) -> BoxFuture<'static, Result<()>> {
     let cache = host.cache.clone();
-    let work = async move |tx: &mut PgTransaction<'_>| {
+    let work = async move |tx: &mut Tx<'_>| {
         cache.invalidate_everywhere(&0).await?;
         increment(tx, 1, between).await
     };
@@ -266,7 +266,7 @@ async fn work_misses_a_key_that_it_has_invalidated() -> Result<()> {
         cache.invalidate_everywhere(&0).await?;
         assert_eq!(CallPath::empty().scope(world.a.cached(0)).await?, 0);
         assert_eq!(cache.get_if_cached(&0), None);
-        cache.get(&0, version(&mut **tx, 0)).await
+        cache.get(&0, query(tx, VERSION, &[0])).await
     });
     assert_eq!(*write.await?, 1);
     Ok(())
