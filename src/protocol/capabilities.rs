@@ -1,6 +1,6 @@
 //! What a backend supports, and the constants that the engine adapts to.
 //!
-//! Some are known only once it has connected, and PostgreSQL's follow its schema, so do not cache them.
+//! Some are known only once it has connected, so do not cache them.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

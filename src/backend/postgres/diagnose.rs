@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 
 use super::connection::{Connection, SessionInfo};
-use super::schema::SchemaVersion;
 use crate::protocol::Check::{self, Failed, Passed, Warning};
 use crate::protocol::Result;
 
@@ -43,7 +42,7 @@ pub async fn run(connection: &Connection) -> Result<Vec<Check>> {
     let facts = Facts(rows.iter().filter_map(|row| row.split_once('=')).collect());
     let session = connection.wait_for_info().await?;
     let mut checks = vec![
-        facts.version(session.schema),
+        facts.version(),
         transport(session),
         facts.privileges(),
         facts.replication(),
@@ -90,15 +89,9 @@ impl Facts<'_> {
         self.0.get(name).copied().unwrap_or_default()
     }
 
-    fn version(&self, schema: SchemaVersion) -> Check {
+    fn version(&self) -> Check {
         let version = self.get("server_version");
-        match schema {
-            SchemaVersion::V2 => Passed(format!("PostgreSQL {version}, schema version 2")),
-            SchemaVersion::V1 => Warning(format!(
-                "PostgreSQL {version} has schema version 1, on which a crash can lose a handoff to \
-                 an older client (connect once as the schema's owner to upgrade it)"
-            )),
-        }
+        Passed(format!("PostgreSQL {version}, schema version 2"))
     }
 
     fn privileges(&self) -> Check {

@@ -15,7 +15,6 @@ use tokio::time::sleep;
 
 use super::connection::Connection;
 use super::events::EventSink;
-use super::schema::SchemaVersion;
 use crate::protocol::{Operation, Reply, Result};
 use crate::sync::MutexExt;
 
@@ -112,9 +111,6 @@ impl Maintenance {
     }
 
     async fn sweep(&self) -> Result<()> {
-        if self.connection.wait_for_info().await?.schema == SchemaVersion::V1 {
-            return Ok(());
-        }
         let mut cursor = Some("0".to_owned());
         while let Some(position) = cursor {
             cursor =

@@ -36,13 +36,12 @@ use self::events::EventSink;
 use self::handoffs::Handoffs;
 use self::keys::Keys;
 use self::maintenance::Maintenance;
-use self::schema::SchemaVersion;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Check, Closer, Feature, FencedWrite,
-    LockInfo, Operation, Reply, Request, Result, Selection, TicketId, TokenHint, codec,
+    Backend, BackendHandle, Capabilities, Check, Closer, Feature, FencedWrite, LockInfo, Operation,
+    Reply, Request, Result, Selection, TicketId, TokenHint, codec,
 };
 use crate::url::Url;
 
@@ -70,13 +69,6 @@ const CAPABILITIES: Capabilities = Capabilities {
 };
 // Otherwise the last waiters of a large backlog would be silent for longer than their rows last.
 const _: () = assert!(CAPABILITIES.expires_each_waiter);
-
-/// Lacks the first three features, which need the functions of version 2.
-const V1_CAPABILITIES: Capabilities = Capabilities {
-    name: "PostgreSQL (schema version 1)",
-    features: FEATURES.split_at(3).1,
-    ..CAPABILITIES
-};
 
 /// Opens the backend, which connects in the background.
 pub fn open(url: &mut Url, options: &BackendOptions) -> Result<BackendHandle, ConnectError> {
@@ -136,12 +128,7 @@ impl PostgresBackend {
 
     async fn execute(&self, call: LockCall, request: &Request) -> Result<Reply> {
         let rows = self.connection.execute(Command::Lock(call)).await?;
-        match &*rows.concat() {
-            "unsupported" => Err(BackendError::permanent(
-                "this operation needs version 2 of the lockwright schema (upgrade it as the schema's owner)",
-            )),
-            reply => codec::decode_reply(reply, request.lease),
-        }
+        codec::decode_reply(&rows.concat(), request.lease)
     }
 
     /// Stores a multi-lock's common token, which its owner's re-entries from other clients receive.
@@ -186,10 +173,7 @@ impl PostgresBackend {
 #[async_trait]
 impl Backend for PostgresBackend {
     fn capabilities(&self) -> Capabilities {
-        match self.connection.info().map(|info| info.schema) {
-            Some(SchemaVersion::V1) => V1_CAPABILITIES,
-            _ => CAPABILITIES,
-        }
+        CAPABILITIES
     }
 
     fn accepts_requests(&self) -> bool {
@@ -231,18 +215,14 @@ impl Backend for PostgresBackend {
     }
 
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>> {
-        let sql = match self.connection.wait_for_info().await?.schema {
-            SchemaVersion::V1 => "SELECT lockwright.inspect_v1($1)",
-            SchemaVersion::V2 => "SELECT lockwright.inspect_v2($1)",
-        };
+        let sql = "SELECT lockwright.inspect_v2($1)";
         let pattern = self.keys.qualify(pattern);
         let rows = self.connection.list(sql, &[&pattern]).await?;
         Ok(codec::decode_locks(&rows, |key| self.keys.lock_name(key)).collect())
     }
 
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
-        let schema = self.connection.wait_for_info().await?.schema;
-        if name.contains('*') || matches!(schema, SchemaVersion::V1) {
+        if name.contains('*') {
             return self.inspect_named(name).await;
         }
         let sql = "SELECT line FROM lockwright.inspect_v2($1) line WHERE line NOT LIKE 'waits %'";
@@ -251,10 +231,8 @@ impl Backend for PostgresBackend {
     }
 
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {
-        // The schema's functions read `*` as a wildcard. The query that replaces them for such a
-        // name needs version 2.
-        let schema = self.connection.wait_for_info().await?.schema;
-        if !name.contains('*') || matches!(schema, SchemaVersion::V1) {
+        // The schema's functions read `*` as a wildcard.
+        if !name.contains('*') {
             let mut locks = self.inspect(name).await?;
             locks.retain(|lock| lock.name == name);
             return Ok(locks);

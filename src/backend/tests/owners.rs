@@ -424,17 +424,8 @@ async fn postgres() {
     admin.batch_execute(setup).await.unwrap();
     let url = server.url().replace("postgres@", "app@");
 
-    // The role cannot upgrade the schema.
+    // The owner upgrades the schema.
     let hold = request("schema", 0, Kind::Exclusive, None);
-    let on_v1 = Clients::open(&url);
-    let result = on_v1.try_call(Assign, &hold).await;
-    assert!(
-        matches!(result, Err(BackendError::Permanent(_))),
-        "{result:?}"
-    );
-    assert!(!on_v1.supports(Feature::Assign));
-    drop(on_v1);
-
     assert!(Clients::open(&server.url()).is_granted(Acquire, &hold).await);
     assert_rules(&url).await;
 }

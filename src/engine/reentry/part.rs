@@ -195,7 +195,7 @@ impl GuardPart {
             return Ok(None);
         }
         let hold = match (holder.duplicate(kind).await, copy) {
-            // Redisson's format and PostgreSQL schema 1 admit no re-entry beside a kept hold.
+            // Redisson's format admits no re-entry beside a kept hold.
             (Err(LockError::Deadlock), Some(copy)) if copy.extend(session, duration).await? => {
                 return Ok(None);
             }

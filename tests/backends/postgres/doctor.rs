@@ -25,11 +25,11 @@ async fn doctor_reports_unsafe_settings_to_an_unprivileged_role() -> Result {
         }
         anyhow::Ok(())
     };
+    database.client().await?;
     database.execute("REVOKE UPDATE ON SEQUENCE lockwright.token FROM app").await?;
     assert_report(
         0,
         &[
-            "schema version 1",
             "fsync is off",
             "tokens can fall",
             "no standby",
@@ -38,7 +38,6 @@ async fn doctor_reports_unsafe_settings_to_an_unprivileged_role() -> Result {
     )
     .await?;
 
-    database.client().await?;
     let _standby = Service::postgres_standby(database.server.port());
     with_timeout("replication", async {
         while database.connections("walreceiver").await? == 0 {

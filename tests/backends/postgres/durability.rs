@@ -26,7 +26,6 @@ const DRAIN_COMMIT_MODES: &str = "WITH drained AS (DELETE FROM commits RETURNING
 async fn commit_mode_is_raised_but_never_lowered() -> Result {
     let database = Database::with_v1().await?;
     database.execute(RECORD_COMMIT_MODES).await?;
-    assert_commit_modes(&database).await?;
     database.client().await?;
     assert_commit_modes(&database).await
 }
@@ -62,22 +61,12 @@ async fn assert_commit_modes(database: &Database) -> Result {
     Ok(())
 }
 
+/// Needs a single-threaded runtime, so that no background renewal flushes the WAL before the crash.
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn handoff_from_a_v1_client_survives_a_crash() -> Result {
-    let database = Database::with_v1().await?;
+    let mut database = Database::with_v1().await?;
     database.client().await?;
-    assert_handoff_survives_a_crash(database).await
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn handoff_on_a_v1_schema_survives_a_crash() -> Result {
-    assert_handoff_survives_a_crash(Database::with_v1().await?).await
-}
-
-/// Needs a single-threaded runtime, so that no background renewal flushes the WAL before the crash.
-async fn assert_handoff_survives_a_crash(mut database: Database) -> Result {
     database.execute("ALTER ROLE app SET synchronous_commit = off").await?;
     database.execute("ALTER SYSTEM SET wal_writer_delay = '10s'").await?;
     database.execute("SELECT pg_reload_conf()").await?;

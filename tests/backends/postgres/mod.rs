@@ -177,15 +177,3 @@ async fn overtaken_fenced_write_is_not_a_loss() -> Result {
     assert_eq!(value.get().await?.as_deref(), Some("later"));
     Ok(())
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs PostgreSQL"]
-async fn v1_schema_refuses_to_detach() -> Result {
-    let database = database::Database::with_v1().await?;
-    let guard = database.unprivileged_client().await?.lock("a").await?;
-    assert!(matches!(
-        guard.detach(60_000 * MILLI).await,
-        Err(lockwright::LockError::Refused(_))
-    ));
-    Ok(())
-}

@@ -183,15 +183,11 @@ async fn cancellation_and_timeout_cause_no_overlap_behind_a_pooler() -> Result {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn errors_cause_no_overlap_behind_a_pooler() -> Result {
-    // The handshake fails to upgrade this schema.
     let database = Database::with_v1().await?;
     let (pool, tap) = (
         Service::pgbouncer_as(&database.server, "app"),
         Tap::default(),
     );
-    tap.connect(&pool, "").await?.close().await;
-    assert!(!tap.find("$migrate$").is_empty() && !database.is_upgraded().await?);
-
     database.client().await?;
     database
         .execute("ALTER TABLE lockwright.ticket ADD CHECK (lock NOT LIKE '%bad')")

@@ -1,10 +1,8 @@
 //! Installation, upgrades, privileges and other applications' data.
 
-use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
-use support::time::with_timeout;
 
-use super::database::{Database, session};
+use super::database::{ALL_PERMITS, Database, session};
 use crate::Result;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,36 +33,58 @@ async fn documented_manual_upgrade_works_and_can_be_repeated() -> Result {
     .await
 }
 
-/// Upgrades while a role without DDL rights has a hold, a fenced transaction and waiters.
+/// Upgrades while clients that run on version 1 have a hold, a fenced transaction and waiters.
 async fn assert_upgrade_preserves_locks(upgrade: impl AsyncFnOnce(&Database) -> Result) -> Result {
     let database = Database::with_v1().await?;
-    let client = database.unprivileged_client().await?;
-    let mut guard = client.fair_lock("a").await?;
-    let mut waiters = Vec::new();
-    for count in 1..=3 {
-        waiters.push(tokio::spawn(client.fair_lock("a").lock()));
-        wait_for_waiters(&client, "a", count).await;
+    let tickets = ["old:1", "old:2", "old:3", "old:4"];
+    for ticket in tickets {
+        // The lease outlasts a slow upgrade.
+        let acquire = format!(
+            "SELECT lockwright.lock_v1(
+                'acquire', 'lockwright/a', '{ticket}', {ALL_PERMITS}, {ALL_PERMITS}, 600000, '{ticket}', 600000)"
+        );
+        database.execute(&acquire).await?;
     }
     database
         .execute("UPDATE lockwright.ticket SET since = since - interval '1 hour'")
         .await?;
+    let holder = "SELECT ticket FROM lockwright.ticket WHERE token IS NOT NULL";
+    let token = "SELECT max(token) FROM lockwright.ticket";
     let transaction = session(&database.server).await?;
-    transaction.batch_execute(&format!("BEGIN; {}", guard.fence()?)).await?;
+    transaction.batch_execute("BEGIN; SELECT lockwright.fence_v1('old:1')").await?;
 
     assert!(!database.is_upgraded().await?);
     upgrade(&database).await?;
     assert!(database.is_upgraded().await?);
 
     transaction.batch_execute("COMMIT").await?;
-    assert_eq!(database.call_v1("try", "old:1").await?, "busy");
-    assert_eq!(client.inspect("a").await?[0].waiters.len(), 3);
-    for waiter in waiters {
-        let previous = guard.token();
-        guard.unlock().await?;
-        guard = with_timeout("the handoff", waiter).await??;
-        assert!(guard.token() > previous);
+    let client = database.unprivileged_client().await?;
+    assert!(client.lock("a").try_lock().await?.is_none());
+    let mut previous = 0;
+    for ticket in tickets {
+        assert_eq!(database.value::<String>(holder).await?, ticket);
+        let token = database.value(token).await?;
+        assert!(token > previous);
+        previous = token;
+        database.call_v1("release", ticket).await?;
     }
+    assert!(client.lock("a").await?.token() > previous);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn role_that_cannot_upgrade_v1_is_told_the_remedy() -> Result {
+    let database = Database::with_v1().await?;
+    let error = database.unprivileged_client().await.expect_err("version 1").to_string();
+    assert!(
+        error.contains("version 1") && error.contains("sql/upgrade.v2.sql"),
+        "{error}"
+    );
+    assert!(!database.is_upgraded().await?);
+
+    database.client().await?;
+    Ok(database.unprivileged_client().await?.lock("a").await?.unlock().await?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

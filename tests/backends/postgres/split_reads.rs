@@ -26,10 +26,6 @@ impl Deployment {
     async fn start() -> Result<Self> {
         let database = Database::with_v1().await?;
         database.client().await?.close().await;
-        Self::of(database).await
-    }
-
-    async fn of(database: Database) -> Result<Self> {
         let standby = Service::postgres_standby(database.server.port());
         session(&standby).await?.batch_execute("SELECT pg_wal_replay_pause()").await?;
         let to_standby = Proxy::to(standby.port());
@@ -120,20 +116,6 @@ async fn health_check_goes_to_the_primary() -> Result {
         checks.captured() == 2
     })
     .await;
-    Ok(())
-}
-
-/// On this version, a lock request is a `SELECT`.
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn v1_schema_is_used_on_the_primary() -> Result {
-    let deployment = Deployment::of(Database::with_v1().await?).await?;
-    let client = deployment.client().await?;
-    let guard = client.lock("a").await?;
-    assert_eq!(client.inspect("*").await?.len(), 1);
-    guard.unlock().await?;
-    assert!(!deployment.database.is_upgraded().await?);
-    assert_eq!(deployment.to_standby.captured(), 0);
     Ok(())
 }
 

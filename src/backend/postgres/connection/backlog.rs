@@ -18,13 +18,10 @@ use std::iter;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::batch::{Batch, MAX_BATCH_SIZE, QueuedCall};
-use crate::backend::postgres::schema::SchemaVersion;
 
 pub struct Backlog {
     incoming: UnboundedReceiver<QueuedCall>,
     waiting: VecDeque<QueuedCall>,
-    /// The most requests in one statement.
-    batch_size: usize,
     /// Whether the latest statement took renewals out of order.
     renewals_went_first: bool,
     /// Whether the latest of the other statements was a listing.
@@ -32,14 +29,10 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    pub fn new(incoming: UnboundedReceiver<QueuedCall>, schema: SchemaVersion) -> Self {
+    pub fn new(incoming: UnboundedReceiver<QueuedCall>) -> Self {
         Self {
             incoming,
             waiting: VecDeque::new(),
-            batch_size: match schema {
-                SchemaVersion::V1 => 1,
-                SchemaVersion::V2 => MAX_BATCH_SIZE,
-            },
             renewals_went_first: false,
             listing_went_last: false,
         }
@@ -95,7 +88,7 @@ impl Backlog {
     /// Returns the positions of as many of the oldest eligible requests as can share a statement.
     fn oldest_batch(&self, is_eligible: fn(&QueuedCall) -> bool) -> Vec<usize> {
         let eligible = self.waiting.iter().enumerate().filter(|(_, job)| is_eligible(job));
-        let oldest = eligible.take(self.batch_size);
+        let oldest = eligible.take(MAX_BATCH_SIZE);
         let batchable = oldest.clone().take_while(|(_, job)| job.is_batchable()).count();
         oldest.take(batchable.max(1)).map(|(position, _)| position).collect()
     }
@@ -110,7 +103,7 @@ impl Backlog {
     fn renewals(&self) -> Vec<usize> {
         let (mut overtaken, mut positions) = (HashSet::new(), Vec::new());
         for (position, job) in self.waiting.iter().enumerate() {
-            if positions.len() == self.batch_size {
+            if positions.len() == MAX_BATCH_SIZE {
                 break;
             }
             if job.is_renewal() && job.tickets().all(|ticket| !overtaken.contains(ticket)) {
@@ -163,7 +156,7 @@ mod tests {
             callers.push(caller);
             assert!(jobs.send(QueuedCall::new(command, reply)).is_ok());
         }
-        let mut backlog = Backlog::new(incoming, SchemaVersion::V2);
+        let mut backlog = Backlog::new(incoming);
         backlog.fill().await;
         let number = |job: &QueuedCall| {
             job.params().find_map(|param| param.strip_prefix("b:")?.parse().ok()).unwrap()

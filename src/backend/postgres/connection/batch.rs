@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use crate::backend::postgres::executor::Executor;
 use crate::backend::postgres::precondition;
 use crate::backend::postgres::routing::on_primary;
-use crate::backend::postgres::schema::{LOCK_BATCH_V2, LOCK_V1, SchemaVersion};
+use crate::backend::postgres::schema::LOCK_BATCH_V2;
 use crate::protocol::{BackendError, HANDOFF_LEASE, Operation, Request, Result};
 
 /// Each operation takes an advisory lock, and `max_locks_per_transaction` defaults to 64.
@@ -36,7 +36,7 @@ pub struct LockCall {
     operation: Operation,
     /// The arguments of `lockwright.lock_v2`.
     params: Vec<String>,
-    /// Replaces that function on version 2, for a rule that it lacks.
+    /// Replaces that function, for a rule that it lacks.
     statements: Option<String>,
 }
 
@@ -124,27 +124,18 @@ impl QueuedCall {
         params.iter().map(String::as_str)
     }
 
-    async fn execute(self, executor: &Executor, schema: SchemaVersion) {
-        let result = match (&self.command, schema) {
-            (Command::Query { kind, sql, params }, _) => match kind {
+    async fn execute(self, executor: &Executor) {
+        let result = match &self.command {
+            Command::Query { kind, sql, params } => match kind {
                 QueryKind::Write => executor.query(sql, params).await,
                 QueryKind::Read | QueryKind::Listing => {
                     executor.query(&on_primary(sql), params).await
                 }
             },
-            (Command::Lock(call), SchemaVersion::V1) => {
-                executor.query(&on_primary(LOCK_V1), &call.params).await
-            }
-            (
-                Command::Lock(LockCall {
-                    statements: Some(sql),
-                    ..
-                }),
-                SchemaVersion::V2,
-            ) => executor.transaction(sql).await,
-            (Command::Lock(_), SchemaVersion::V2) => {
-                executor.query_array(LOCK_BATCH_V2, self.params().collect()).await
-            }
+            Command::Lock(call) => match &call.statements {
+                Some(sql) => executor.transaction(sql).await,
+                None => executor.query_array(LOCK_BATCH_V2, self.params().collect()).await,
+            },
         };
         let _ = self.reply.send(result);
     }
@@ -166,10 +157,10 @@ impl Batch {
 
     /// Sends the statement when first polled, and replies to each job. Returns the jobs that have
     /// to be repeated instead.
-    pub async fn execute(self, executor: &Executor, schema: SchemaVersion) -> Vec<QueuedCall> {
+    pub async fn execute(self, executor: &Executor) -> Vec<QueuedCall> {
         let Self(mut jobs) = self;
         if jobs.len() == 1 {
-            jobs.remove(0).execute(executor, schema).await;
+            jobs.remove(0).execute(executor).await;
             return Vec::new();
         }
         let params = jobs.iter().flat_map(QueuedCall::params).collect();

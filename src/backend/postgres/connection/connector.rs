@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use futures_util::{StreamExt, TryFutureExt};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::config::SslMode;
 
@@ -114,14 +114,12 @@ impl Connector {
         let Session {
             executor,
             io,
-            recovery,
             socket,
+            ..
         } = &mut session;
         let prepare = async {
             let status = self.wait_until_usable(executor).await?;
-            let schema = self.step(schema::prepare(executor, status.installed_version)).await?;
-            // The handshake continues after a failed upgrade.
-            self.step(recovery.finished().map(Ok)).await?;
+            self.step(schema::prepare(executor, status.installed_version)).await?;
             let is_same_process = executor.announced_process_id().await == Some(status.process_id);
             let is_shared = !is_same_process && !self.config.has_own_session;
             // In a shared session, `LISTEN` would outlast this client and notify other applications.
@@ -135,7 +133,6 @@ impl Connector {
                 socket.mark_established();
             }
             Ok::<_, BackendError>(SessionInfo {
-                schema,
                 is_direct: is_same_process
                     && status.client_port == socket.local_port.map(i32::from),
                 is_shared,

@@ -80,7 +80,7 @@ impl<'a> Dispatcher<'a> {
             executor,
             recovery,
             session,
-            backlog: Backlog::new(queue, session.info.schema),
+            backlog: Backlog::new(queue),
             events,
             in_flight: FuturesUnordered::new(),
             waiting_since: Instant::now(),
@@ -140,7 +140,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     fn send_batch(&mut self, batch: Batch) {
-        let reply = batch.execute(self.executor, self.session.info.schema);
+        let reply = batch.execute(self.executor);
         self.send(Statement::Requests, reply);
     }
 

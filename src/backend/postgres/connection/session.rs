@@ -16,13 +16,11 @@ use crate::backend::postgres::error::{StartupError, classify};
 use crate::backend::postgres::events::EventSink;
 use crate::backend::postgres::executor::Executor;
 use crate::backend::postgres::keys::unescape;
-use crate::backend::postgres::schema::SchemaVersion;
 use crate::protocol::{BackendError, Result};
 
 /// What the handshake found out.
 #[derive(Clone, Copy)]
 pub struct SessionInfo {
-    pub schema: SchemaVersion,
     /// Whether the server sees this client's own socket. If not, a pooler may drop notifications.
     pub is_direct: bool,
     /// Whether a pooler may give the session to other applications between statements. The client

@@ -36,7 +36,7 @@ impl Holder {
             holder.match_demand(level, &mut *lent.lock().await).await
         });
         match lending.await? {
-            // A SQL schema that could not be upgraded. Re-entry in this client still works.
+            // The backend admits no second hold. Re-entry in this client still works.
             Err(error @ (LockError::Refused(_) | LockError::Deadlock)) => {
                 telemetry::owner_not_assigned(&self.name, &error);
                 Ok(())
