@@ -69,13 +69,8 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A cycle has this long to end by itself, through a timeout or a multi-lock that backs off.
 pub const MIN_CYCLE_TIME: Duration = Duration::from_secs(5);
 
-/// A client remembers at least this much of its writes, to repeat them after a failover. That matters
-/// to the caches of older clients, which a listing cannot tell from other readers.
+/// A client remembers at least this much of its writes, to repeat them after a failover.
 pub const WRITE_HISTORY: Duration = Duration::from_secs(60);
-
-/// How long such a repetition waits for readers that are not marked as caches. An older client's cache may
-/// be among them, and releases at once. Other readers must not be held up by a write that no caller made.
-pub const UNMARKED_READER_TIME: Duration = Duration::from_millis(500);
 
 /// How long a lookup waits for others at the default lease, and a repetition for a cache.
 pub const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);

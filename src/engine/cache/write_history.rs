@@ -86,8 +86,7 @@ impl WriteHistory {
         };
         let newest_first = self.ended.iter();
         let ended = newest_first.take_while(|(_, at)| lost.includes(**at)).map(|(lock, _)| lock);
-        // A stem can be the name of an older client's `Cached`, whose hold is not marked.
-        let locks = self.running.values().chain(ended).chain(&stems.0).cloned().collect();
+        let locks = self.running.values().chain(ended).cloned().collect();
         Targets { locks, stems }
     }
 }
@@ -136,7 +135,7 @@ mod tests {
         assert!(recent.stems.is_empty());
         for lost in [LostWrites::Since(start), LostWrites::Unknown] {
             let all = history.targets(lost);
-            assert_eq!(all.locks.len(), MIN_NAMES + 2);
+            assert_eq!(all.locks.len(), MIN_NAMES + 1);
             assert!(all.stems.includes("rows:0") && !all.stems.includes("other:0"));
         }
     }

@@ -11,7 +11,6 @@ use super::link::Route;
 use super::primary::Primary;
 use crate::cache::Cache;
 use crate::engine::LockTable;
-use crate::engine::cache_timing::UNMARKED_READER_TIME;
 use crate::error::LockError;
 use crate::history::connect;
 use crate::locks::{Guard, Lock};
@@ -76,10 +75,7 @@ async fn repetition_leaves_once_the_cache_has_released() {
     for route in ROUTES {
         let lost = LostWrite::new(route).await;
         lost.move_writer().await;
-        sleep(UNMARKED_READER_TIME - 100 * MILLI).await;
-        // With Sentinel, the plain reader could be the unmarked cache of an early client.
-        assert_eq!(lost.waiters(), usize::from(route == Route::Sentinel));
-        sleep(200 * MILLI).await;
+        sleep(400 * MILLI).await;
         lost.assert_fresh_without_a_wait().await;
     }
 }
