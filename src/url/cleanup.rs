@@ -1,10 +1,8 @@
 //! Removes what `.env` files, secret files and copying add to a URL.
 //!
-//! Quotes, line endings, a byte order mark and whitespace around a URL are ignored. The exception is
-//! a URL that needs no other cleaning and ends in a value of which whitespace can be a part:
-//!
-//! * Trailing spaces are kept after a file path or a PostgreSQL database.
-//! * All trailing whitespace is kept after a ZooKeeper path, a memory name or `sentinel_password`.
+//! Quotes, line endings, a byte order mark and whitespace around a URL are ignored. The exception is whitespace
+//! after a ZooKeeper path, which is kept so that the parser refuses the URL. A client of 0.1.13 takes it for
+//! a part of the path, so trimming it would silently select other locks and fenced values than that client's.
 
 use super::scheme::{BackendKind, Topology, Transport};
 
@@ -36,11 +34,12 @@ pub fn clean(original: &str) -> String {
     {
         return format!("{scheme}:{address}?sentinelMasterId={group}");
     }
-    let whitespace = original.strip_prefix(text).unwrap_or_default();
-    format!(
-        "{scheme}:{rest}{}",
-        significant_whitespace(kind, rest, whitespace)
-    )
+    let ends_in_path = rest.trim_start_matches('/').contains('/') && !rest.contains('?');
+    let whitespace = match kind {
+        BackendKind::ZooKeeper(Transport::Tcp) if ends_in_path => original.strip_prefix(text),
+        _ => None,
+    };
+    format!("{scheme}:{rest}{}", whitespace.unwrap_or_default())
 }
 
 /// Returns whether a `.env` loader has left an inline comment in the value.
@@ -58,24 +57,5 @@ fn unquote(mut text: &str) -> &str {
             Some(inner) => text = inner,
             None => return text,
         }
-    }
-}
-
-/// Returns the part of the trailing `whitespace` that belongs to the URL's last value.
-///
-/// Older clients may trim nothing. Where they can connect with such a URL, trimming would
-/// select other locks or credentials than theirs.
-fn significant_whitespace<'a>(kind: BackendKind, url: &str, whitespace: &'a str) -> &'a str {
-    let last_option = url
-        .split_once('?')
-        .and_then(|(_, query)| query.rsplit('&').next()?.split('=').next());
-    let has_path = url.trim_start_matches('/').contains('/');
-    let without_line_ending = whitespace.trim_end_matches(['\r', '\n']);
-    match (last_option, kind) {
-        (Some("sentinel_password"), _) | (None, BackendKind::Memory) => whitespace,
-        (None, BackendKind::ZooKeeper(Transport::Tcp)) if has_path => whitespace,
-        (Some("ca" | "cert" | "key"), _) | (None, BackendKind::Postgres) => without_line_ending,
-        (None, _) if kind.transport() == Some(Transport::Unix) => without_line_ending,
-        _ => "",
     }
 }

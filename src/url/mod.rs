@@ -137,6 +137,12 @@ impl Url {
             ));
         }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+        if path.ends_with(char::is_whitespace) {
+            return Err(ConnectError::invalid(
+                "the URL's path ends in whitespace, such as a file's line break (remove it; if running \
+                 clients use that path, write a line break as %0A and a space as %20)",
+            ));
+        }
         let (credentials, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
 

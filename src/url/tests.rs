@@ -97,8 +97,13 @@ fn ignores_what_copying_adds() {
         "postgres://h/d",
         "rediss://h?ca=A.pem",
         "unix:///s",
+        "memory://a",
+        "redis-sentinel://h/g?sentinel_password=a",
+        "zookeeper://h",
+        "zookeeper://h/a?lease=5s",
     ] {
         for form in [
+            "URL ",
             "URL\n",
             "URL\r",
             "URL\r\n",
@@ -114,17 +119,16 @@ fn ignores_what_copying_adds() {
 }
 
 #[test]
-fn keeps_trailing_whitespace_that_can_be_part_of_a_name() {
-    for url in [
-        "zookeeper://h/a ",
-        "memory://a\n",
-        "postgres://h/d ",
-        "unix:///s ",
-        "rediss://h?ca=a ",
-        "redis-sentinel://h/g?sentinel_password=a\n",
-    ] {
-        assert_eq!(clean(url), url);
+fn refuses_whitespace_after_a_zookeeper_path() {
+    for ending in ["\n", "\r\n", " ", "\t"] {
+        let url = format!("zookeeper://h/a{ending}");
+        // The CLI appends its options to the cleaned URL.
+        for url in [clean(&url) + "?lease=5s", url] {
+            let error = Url::parse(&url).err().expect(&url).to_string();
+            assert!(error.contains("ends in whitespace"), "{error}");
+        }
     }
+    assert_eq!(Url::parse("zookeeper://h/a%0A").unwrap().path, ["a\n"]);
 }
 
 #[test]
