@@ -76,9 +76,16 @@ async fn job_is_running_until_it_overruns_or_its_holder_dies() -> Result {
     client.fenced("parking:slot").set(parking.token(), "B7").await?;
     spawn(client.fair_lock("parking").lock());
 
-    // The JSON keeps its status.
-    for name in ["invoices", "backup", "hung", "parking"] {
+    // The queues of the healthy jobs are older than these.
+    for name in ["hung", "parking"] {
         wait_for_status(&fixture, name, "stalled").await?;
+    }
+    for name in ["invoices", "backup"] {
+        let lock = &list(&fixture, name).await?[0];
+        assert!(
+            lock["status"].is_null() && lock["has_standbys"] == true,
+            "{lock}"
+        );
     }
     assert_eq!(
         statuses(&fixture, "invoices").await?,
@@ -87,16 +94,21 @@ async fn job_is_running_until_it_overruns_or_its_holder_dies() -> Result {
     assert_eq!(statuses(&fixture, "backup").await?, ["running", "standby"]);
     assert_eq!(statuses(&fixture, "hung").await?, ["stalled"; 3]);
     assert_eq!(statuses(&fixture, "parking").await?, ["stalled"; 2]);
-    // `release` reads too little to tell a stall from a job or a deadlock. It stops at its prompt here.
+    // `release` reads too little to tell a stall from a deadlock. It stops at its prompt here.
     let release = fixture.run("release invoices").await?;
     assert!(
         !release.assert_stdout("holds").stdout.contains("stalled"),
         "{release:?}"
     );
-    fixture.run("release invoices --json").await?.assert_stdout(r#""stalled""#);
-    assert_eq!(list(&fixture, "invoices").await?[0]["has_standbys"], true);
+    fixture.run("release hung --json").await?.assert_stdout(r#""stalled""#);
+    let release = fixture.run("release invoices --json").await?;
+    assert!(
+        !release.assert_stdout("has_standbys").stdout.contains("stalled"),
+        "{release:?}"
+    );
     let refresh = fixture.start("ls invoices --watch --json").await?.line;
     assert!(refresh.contains(r#""has_standbys":true"#), "{refresh}");
+    assert!(!refresh.contains("stalled"), "{refresh}");
 
     let dashboard = Dashboard::start(&fixture.server.url()).await?;
     let page = dashboard.open("/#/invoices").await?;

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use lockwright::Client;
 use lockwright::cli_support::{Scan, find_lock};
 
-use crate::analysis::Analyzer;
+use crate::analysis::{Analyzer, find_standbys};
 use crate::exit::{self, CliError, Result};
 use crate::output::{self, Format};
 use crate::{holders, table};
@@ -39,10 +39,13 @@ impl Release {
             locks: vec![lock.clone()],
             waits: Vec::new(),
         };
-        let analysis = Analyzer::default().analyze(scan, SystemTime::now());
+        let mut analysis = Analyzer::default().analyze(scan, SystemTime::now());
         match format {
             Format::Text => output::stdout(&table::render_lock(&analysis.reports[0])),
-            Format::Json => output::json(&analysis.reports),
+            Format::Json => {
+                find_standbys(&client, &mut analysis.reports).await;
+                output::json(&analysis.reports);
+            }
         }
         let question = "Release this lock? Its holders may briefly overlap with the next one.";
         if !self.yes && !output::confirm(question)? {

@@ -46,8 +46,7 @@ pub struct Report {
     pub status: Option<Status>,
     /// The cache that the lock is an entry of.
     pub cache: Option<String>,
-    /// Whether the holder runs a scheduled job, for which the waiters stand by. That is healthy even
-    /// if `status` is `Stalled`, which scripts have always seen for such a lock.
+    /// Whether the holder runs a scheduled job, for which the waiters stand by. It then has no `status`.
     pub has_standbys: bool,
 }
 

@@ -55,7 +55,7 @@ function take(data) {
     lock.queue = lock.waiters.map(someone)
     lock.first = Infinity                           // since when the longest wait lasts
     lock.moved = 0                                  // when it was last handed over
-    lock.state = lock.has_standbys || lock.status === 'stalled' && normal.has(lock.name) ? '' : STATES[lock.status] ?? ''
+    lock.state = lock.status === 'stalled' && normal.has(lock.name) ? '' : STATES[lock.status] ?? ''
     for (const hold of lock.holds) if (hold.since > lock.moved) lock.moved = hold.since
     for (const wait of lock.queue) {
       if (wait.since < lock.first && !lock.has_standbys) lock.first = wait.since
