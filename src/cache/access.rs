@@ -99,7 +99,7 @@ impl<T> Miss<'_, T> {
             && is_unbroken.await
             && protection.is_intact()
         {
-            tracing::trace!(target: "lockwright::locks::cache::access", lock = &*self.entry.name, "reusing a lapsed entry");
+            tracing::trace!(lock = &*self.entry.name, "reusing a lapsed entry");
             let loaded = Loaded {
                 value: Some(value.clone()),
                 at,

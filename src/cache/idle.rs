@@ -81,7 +81,7 @@ impl<T: Send + Sync + 'static> Core<T> {
         let is_idle = |entry: &Entry<T>| entry.as_ref().record_scan() > SCANS_PER_LIMIT;
         for removed in self.store.remove_by_shard(is_idle) {
             for entry in removed {
-                tracing::trace!(target: "lockwright::locks::cache::idle", cache = &**self.locks.name(), "an idle entry has expired");
+                tracing::trace!(cache = &**self.locks.name(), "an idle entry has expired");
                 self.metrics.removed(Removal::Evicted);
                 contain_panic(|| drop(entry));
             }

@@ -160,7 +160,7 @@ impl LoadScope {
                     return Err(LockError::Lost);
                 }
             }
-            tracing::trace!(target: "lockwright::locks::cache::load", "a load continues under new read locks");
+            tracing::trace!("a load continues under new read locks");
             self.call = call(&self.caller, &self.load, &self.protections);
             Ok(())
         })

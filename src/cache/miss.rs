@@ -202,13 +202,13 @@ impl<'a, T> Miss<'a, T> {
             FollowResult::Finished(outcome) => match self.accept(outcome, own_error) {
                 Some(next) => Step::End(next),
                 None => {
-                    tracing::trace!(target: "lockwright::locks::cache::miss", lock = &*self.entry.name, "a shared load was of no use");
+                    tracing::trace!(lock = &*self.entry.name, "a shared load was of no use");
                     limits.on_useless_load();
                     Step::StartOver
                 }
             },
             FollowResult::TookOver(leader) => {
-                tracing::trace!(target: "lockwright::locks::cache::miss", lock = &*self.entry.name, "a follower starts a second load");
+                tracing::trace!(lock = &*self.entry.name, "a follower starts a second load");
                 // The first load can finish while this one still waits behind a writer.
                 let outcome = tokio::select! {
                     biased;
@@ -236,7 +236,7 @@ impl<'a, T> Miss<'a, T> {
                     _ if !is_usable => None,
                     Some(value) => Some(Next::Value(value.clone())),
                     None => self.batch.map(|_| {
-                        tracing::trace!(target: "lockwright::locks::cache::miss", lock = &*self.entry.name, "sharing an absence");
+                        tracing::trace!(lock = &*self.entry.name, "sharing an absence");
                         Next::Absent
                     }),
                 }

@@ -223,7 +223,7 @@ impl<T: Send + Sync + 'static> Refresh<T> {
         let results = values.into_iter().zip(scope.into_protections()).zip(unwritten);
         for (target, ((value, protection), is_unwritten)) in self.targets.iter().zip(results) {
             if let Some(protection) = protection.filter(|it| is_unwritten && it.guard.is_held()) {
-                tracing::trace!(target: "lockwright::locks::cache::refresh", lock = &*target.lock, "a refresh has loaded a value");
+                tracing::trace!(lock = &*target.lock, "a refresh has loaded a value");
                 let (is_old, at) = (|entry: &Entry<T>| target.is(entry), self.started_at);
                 self.core.replace(self.key(target), is_old, value, protection, at);
             }

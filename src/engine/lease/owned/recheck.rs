@@ -95,11 +95,7 @@ impl OwnedTicket {
             && !self.ticket.was_wanted()
             && let Some(next_poll) = self.poll_idle_time(wait).await
         {
-            tracing::trace!(
-                target: "lockwright::engine::lease::owned::backoff",
-                lock = &*self.ticket.request.lock,
-                "a waiter backs off"
-            );
+            tracing::trace!(lock = &*self.ticket.request.lock, "a waiter backs off");
             wait.on_queued.inspect(|on_queued| on_queued(position));
             sleep_until(next_poll.min(until)).await;
         }
