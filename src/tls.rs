@@ -152,7 +152,7 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
     #[cfg(feature = "tls-aws-lc-rs")]
     let built_in = crypto::aws_lc_rs::default_provider;
     #[cfg(not(feature = "tls-aws-lc-rs"))]
-    #[allow(deprecated, reason = "the released `tls` feature selects ring")]
+    #[allow(deprecated, reason = "the `tls` feature selects ring")]
     let built_in = crypto::ring::default_provider;
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(built_in()))
 }

@@ -31,7 +31,7 @@ enum Reference {
     Unrepresentable,
 }
 
-/// The released builds' parser.
+/// `humantime`, with the limits and the leading `+` of the library's syntax.
 fn reference(text: &str) -> Reference {
     let text = text.trim();
     let mut text = text.strip_prefix('+').unwrap_or(text).to_owned();

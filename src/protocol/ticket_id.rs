@@ -7,8 +7,8 @@
 //! | `.c<length>v<number>` | The hold is covered by a [volume lease](super::volume) |
 //! | `.c` | Any other hold of a cache |
 //!
-//! Every backend stores tickets, and no older client or script interprets more than their client
-//! and number. So a ticket can carry its tags without a change to any stored format.
+//! Every backend stores tickets, and no script interprets more than their client and
+//! number. So a ticket can carry its tags without a change to any stored format.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use super::client_id::{ClientId, kept_suffix};
 /// With the longest client ID, a kept ticket then fills MySQL's column of 160 bytes.
 pub const MAX_LABEL_BYTES: usize = 40;
 
-/// The hold that takes all permits of a semaphore while its size is zero. Earlier versions, which
-/// would refuse every request at that size, wait behind it as they do behind any holder.
+/// The hold that takes all permits of a semaphore while its size is zero. Requests wait behind it
+/// as they do behind any holder.
 pub const PAUSE_TICKET: &str = concat!("paused", kept_suffix!(), ":0");
 
 /// Occurs in the ticket of a kept hold, and in no other. For queries that run on the server.

@@ -14,7 +14,6 @@ pub async fn check(target: &Target, a: &Client, b: &Client) -> TestResult {
     step(settings(target, a, b)).await?;
     step(lazy_client(target)).await?;
     step(inspection(target, a, b)).await?;
-    step(hidden(a)).await?;
     step(closing(a, b)).await?;
     Ok(())
 }
@@ -154,16 +153,6 @@ async fn inspection(target: &Target, a: &Client, b: &Client) -> TestResult {
     let next = waiter.await??;
     b.force_release(&seen).await?; // spares later holders
     Ok(next.unlock().await?)
-}
-
-/// These items are hidden from the docs, but public.
-async fn hidden(a: &Client) -> TestResult {
-    let info: Result<Vec<(String, Result<String, LockError>)>, LockError> = a.info().await;
-    assert!(matches!(info, Ok(_) | Err(LockError::Refused(_))));
-    let observed: Result<(), ConnectError> =
-        Client::connect("memory://").hand_overs(|_: Duration| ()).await;
-    assert!(matches!(observed, Err(ConnectError::Invalid(_))));
-    Ok(())
 }
 
 async fn closing(a: &Client, b: &Client) -> TestResult {

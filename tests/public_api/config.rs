@@ -40,7 +40,6 @@ fn passwords_are_serialized_only_if_set_and_never_shown() -> TestResult {
     let config: Config = serde_json::from_value(stored.clone())?;
     assert_eq!(config.password.as_deref(), Some("hunter2"));
     assert_has_fields(&serde_json::to_value(&config)?, &stored);
-    // Releases before 0.1.1 reject the key.
     let plain = serde_json::to_value(Config::new("memory://"))?;
     assert_eq!(plain.get("password"), None);
 
@@ -65,14 +64,6 @@ async fn min_cache_window_keeps_its_name_and_range() -> TestResult {
     }
     let refused = Client::connect("memory://?min_cache_window=0").await;
     assert!(matches!(refused, Err(ConnectError::Invalid(_))));
-    Ok(())
-}
-
-/// Releases before 0.1.5 reject the key.
-#[test]
-fn unset_min_cache_window_is_not_written() -> TestResult {
-    let config: Config = serde_json::from_value(json!({ "url": "memory://" }))?;
-    assert_eq!(serde_json::to_value(config)?.get("min_cache_window"), None);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The Cargo features of the released builds, and the versions of `metrics` and sqlx that they admit.
+//! The Cargo features of the latest release, and the versions of `metrics` and sqlx that they admit.
 
 const MANIFEST: &str = include_str!("../../Cargo.toml");
 

@@ -39,7 +39,7 @@ enum Bug {
     RevocationGoesUnnoticed,
     ReaderDoesNotHoldGeneration,
     WriterNeverStepsAside,
-    /// As before 0.1.1. That is safe, but slow.
+    /// Like a writer that is paused in the queue. That is safe, but slow.
     WriterNeverRevokes,
 }
 
@@ -246,8 +246,8 @@ async fn run(seed: u64, bug: Option<Bug>) {
             rows: Arc::clone(&rows),
         }
     };
-    let released = start("released", bug.or(Some(Bug::WriterNeverRevokes)));
-    let processes = [start("one", bug), start("other", bug), released];
+    let passive = start("passive", bug.or(Some(Bug::WriterNeverRevokes)));
+    let processes = [start("one", bug), start("other", bug), passive];
 
     let until = Instant::now() + 8 * volume_lease;
     let mut tasks = tokio::task::JoinSet::new();
@@ -264,7 +264,7 @@ async fn run(seed: u64, bug: Option<Bug>) {
     // Without faults, let the delayed requests and the writers of that phase run out.
     node.heal();
     sleep(60 * SECOND).await;
-    let ([writer, reader, released], key) = (&processes, pick(&KEYS));
+    let ([writer, reader, passive], key) = (&processes, pick(&KEYS));
     for _ in 0..5 {
         reader.read(key).await;
     }
@@ -273,19 +273,19 @@ async fn run(seed: u64, bug: Option<Bug>) {
         sleep(COVERED_LEASE).await;
     }
     node.cut_off(&reader.id);
-    let is_behind_released = one_in(3);
-    if is_behind_released {
-        let released = released.clone();
-        tokio::spawn(async move { released.write(&[key], COVERED_LEASE).await });
+    let is_behind_passive = one_in(3);
+    if is_behind_passive {
+        let passive = passive.clone();
+        tokio::spawn(async move { passive.write(&[key], COVERED_LEASE).await });
         sleep(100 * MILLI).await;
     }
     let write = {
         let writer = writer.clone();
         tokio::spawn(async move { writer.write(&[key], volume_lease + CHECK_ALLOWANCE).await })
     };
-    // A released writer stays in the queue, and so stalls the lookups.
-    if !is_behind_released && bug != Some(Bug::WriterNeverRevokes) {
-        let slowest = released.slowest_lookup(key, || write.is_finished()).await;
+    // A passive writer stays in the queue, and so stalls the lookups.
+    if !is_behind_passive && bug != Some(Bug::WriterNeverRevokes) {
+        let slowest = passive.slowest_lookup(key, || write.is_finished()).await;
         assert!(
             slowest < SECOND,
             "a crashed reader stalled a lookup for {slowest:?}"

@@ -31,7 +31,7 @@ const MAX_SUBSCRIPTIONS: usize = 1024;
 /// How long a subscription outlasts its last message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
-/// Some messages are broadcast in spite of a subscription, such as all those of earlier releases.
+/// Some messages are broadcast in spite of a subscription, such as those of a client whose ACL denies `SPUBLISH`.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a message has reached the client.

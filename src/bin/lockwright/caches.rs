@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::analysis::Report;
 use crate::holders;
 
-/// Some backends and older clients do not mark their entries. This many idle read locks with one
+/// On some backends, an entry's ticket does not name its cache. This many idle read locks with one
 /// prefix are grouped anyway.
 const MIN_UNMARKED_GROUP: usize = 100;
 

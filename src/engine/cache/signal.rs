@@ -1,7 +1,7 @@
 //! Messages to the clients that hold or wait for a lock, sent as labelled tickets in its queue.
 //!
-//! Every backend can queue a ticket and list the queue, and to an older client a signal is just
-//! another waiter. A signal is released as soon as it is granted.
+//! Every backend can queue a ticket and list the queue, so a signal needs no support from the
+//! server. A signal is released as soon as it is granted.
 
 use std::sync::Arc;
 

@@ -59,7 +59,7 @@ pub struct CoveredRead<'a> {
     pub cache: &'a str,
     pub owner: Option<&'a Owner>,
     pub volume_lease: CacheLease,
-    /// The hold's own lease, for which it blocks an older client that knows nothing of volume leases.
+    /// The hold's own lease, for which it lasts unless a waiter revokes it.
     pub lease: Duration,
     pub priority: Priority,
 }

@@ -5,7 +5,7 @@
 //! this client has seen it appear between two listings, and only for a short time after that.
 //!
 //! The client keeps the record, and not each wait, so that a wait that is retried with a short timeout
-//! still passes probes on. A client before 0.1.12 passes on an abandoned probe too, with new tickets.
+//! still passes probes on.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

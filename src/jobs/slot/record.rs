@@ -1,6 +1,6 @@
 //! The fenced value `<name>:slot`, which reads `completed <Unix time in ms>`.
 //!
-//! Older builds refuse any other text, so the format cannot be extended.
+//! Running clients refuse any other text, so the format cannot be extended.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::locks::Fenced;
 use crate::protocol::FencedWrite;
 
 const SUFFIX: &str = ":slot";
-/// Stands for no record where a fenced value cannot be deleted. Older builds read it as a reset.
+/// Stands for no record where a fenced value cannot be deleted. It reads as a reset.
 const DELETED: &str = "completed 00";
 
 /// The latest slot for which a job has succeeded.

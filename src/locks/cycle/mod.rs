@@ -15,7 +15,7 @@
 //! the lookup's caller, the cycle is real. Clients of every version have to agree on that exchange.
 //!
 //! A call's probe is one edge of the wait-for graph. It stays out of the queues, where it would count
-//! in the positions of a fair lock, and where older clients would take it for a lookup's and pass it on,
+//! in the positions of a fair lock, and where a blocked holder would take it for a lookup's and pass it on,
 //! even behind a sibling. As it is never passed on, a wait sends as many requests at the end of a
 //! long chain as at its start.
 //!

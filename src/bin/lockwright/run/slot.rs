@@ -52,7 +52,7 @@ impl SlotArgs {
 pub struct Schedule {
     pub slot: Slot,
     date: SlotDate,
-    /// Whether `slot` is the date as older builds misread it.
+    /// Whether `slot` is the date's digits read as Unix seconds, as in the job's record.
     is_misread: bool,
 }
 
@@ -84,8 +84,8 @@ impl Schedule {
         })
     }
 
-    /// Continues a record in which an older build has misread this spelling of the date. That
-    /// build may still run on other hosts, and would repeat or skip every slot with a correct record.
+    /// Continues a record that has this spelling of a date as Unix seconds. Such a record can be years
+    /// ahead, as 2027030103 is in 2034, so the job would skip every slot that is read correctly.
     async fn follow_record(&mut self) -> Result<(), LockError> {
         let Some(misreading) = self.date.misreading().and_then(SlotTime::new) else {
             return Ok(());
@@ -113,7 +113,9 @@ impl Schedule {
         let message = if skip.is_due_to_future_record(now) {
             let remedy = match misread {
                 Some(date) => {
-                    format!("An older build misread the compact date of {date}. Upgrade every host")
+                    format!(
+                        "Its writer misread the compact date of {date} as Unix seconds. Check that date"
+                    )
                 }
                 None => "Correct the clock or the slot of the host that is wrong".to_owned(),
             };

@@ -41,15 +41,15 @@ impl SlotDate {
         }
     }
 
-    /// Older builds read a compact date as Unix seconds. Returns the date that such a build meant
-    /// by `record`, if its seconds spell one.
+    /// A stored record can hold a compact date as Unix seconds. Returns the date that the seconds of
+    /// `record` spell, if any.
     pub fn misread_as(record: SlotTime, now: SlotTime) -> Option<Self> {
         let seconds = record.0.is_multiple_of(1000).then_some(record.0 / 1000)?;
         let date = Self::parse_at(&seconds.to_string(), now).ok()?;
         date.misreading().map(|_| date)
     }
 
-    /// Returns what older builds record for this date, if that is not its time.
+    /// Returns the time that this date is if its digits are misread as Unix seconds.
     pub fn misreading(&self) -> Option<SystemTime> {
         self.compact.filter(|digits| *digits <= MAX_SECONDS).map(unix_time)
     }

@@ -25,7 +25,7 @@ pub enum Status {
     Ahead,
     /// Later than the clock in any time zone.
     Future,
-    /// Stored as older builds read a compact date.
+    /// A compact date that is stored as Unix seconds.
     Misread,
 }
 
@@ -72,8 +72,8 @@ impl Job {
                  slots are local times without an offset, check the clocks, then run `{reset}`)"
             ),
             Status::Misread => format!(
-                "job {name:?} has the slot {slot} stored as {record}, as older builds read a compact \
-                 date (keep that spelling until every host is upgraded, then run `{reset} --to {slot}`)"
+                "job {name:?} has the slot {slot} stored as {record}, which is its compact date in Unix \
+                 seconds (keep that spelling until you have run `{reset} --to {slot}`)"
             ),
         });
         let slot = Some(slot).filter(|slot| *slot != SlotTime::EPOCH);

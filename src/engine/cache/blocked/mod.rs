@@ -83,7 +83,7 @@ impl BlockedLocks {
         let position = match (kind, reply) {
             (Kind::Exclusive | Kind::Fair | Kind::Write, Reply::Queued { position: 0 })
             | (Kind::Write, Reply::Busy) => 0,
-            // The head may be an older client, which revokes nothing.
+            // The head may be paused, and then revokes nothing.
             (Kind::Read | Kind::Write, Reply::Queued { position }) if position > 0 => position,
             _ => return,
         };
