@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
-use lockwright::{Client, ConnectError, LockError, Lost, Owner};
+use lockwright::{Client, ConnectError, LockError, Owner};
 use support::sentinel::Sentinel;
 use support::server::{Server, free_port};
 use support::service::Service;
@@ -364,8 +364,8 @@ async fn lost_lock() -> Result<()> {
     let error = stock.set(stale_token, "12").await.unwrap_err();
     assert_eq!(error, LockError::Lost);
     server.connection().ok(&["DEL", "lockwright:{a}"]);
-    assert_eq!(guard.unlock().await, Err(Lost));
-    assert_documented("LockError::Lost", [error.to_string(), Lost.to_string()]);
+    assert_eq!(guard.unlock().await, Err(LockError::Lost));
+    assert_documented("LockError::Lost", [error.to_string()]);
     Ok(())
 }
 

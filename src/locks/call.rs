@@ -29,8 +29,7 @@ impl Lock {
     /// `Lock` with the same client and name. To that code, the lock appears free:
     ///
     /// * Sibling futures, such as the branches of a `join!`, still exclude each other.
-    /// * A bare [`Guard`] is not reentrant. Each further level needs `call`, or [`Guard::run`] on the
-    ///   re-entered guard.
+    /// * A bare [`Guard`] is not reentrant. Each further level needs `call`, or [`Guard::call`] on its guard.
     /// * A read can be nested in a write, or in a read even while a writer waits. A write nested in
     ///   a read fails with [`LockError::Deadlock`], unless a caller writes and no sibling reads.
     /// * A spawned task is a callee only if it is given the [`CallPath`](crate::CallPath).
@@ -86,8 +85,8 @@ impl Lock {
     ///   [`call_once`](Lock::call_once), which would record a failed job as done.
     /// * **"Does not live long enough"** (E0597) at `call_to_completion`: its work must own its
     ///   data. Write `async move |_|`, and clone what the work needs.
-    /// * **"`?` couldn't convert the error"** (E0277) after `unlock`, `run` or `with`: `?` converts
-    ///   only once, so add `.map_err(LockError::from)`. After a cache's `get_with`, implement
+    /// * **"`?` couldn't convert the error"** (E0277) after `with`: `?` converts only once, so
+    ///   add `.map_err(LockError::from)`. After a cache's `get_with`, implement
     ///   `From<LoadError<E>>` for your error type.
     /// * **"Overflow evaluating the requirement"** (E0275), or **"queries overflow the depth limit"**:
     ///   about ten functions that lock are nested, or fewer with other async functions between them.

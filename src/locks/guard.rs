@@ -12,10 +12,9 @@ use smallvec::SmallVec;
 
 use super::status::{self, MultiStatus, Status};
 use crate::engine::{
-    CachedRead, Call, CallStack, Claim, GuardPart, LockEntry, PollCheck, Release, Runner, Session,
+    CachedRead, Call, Claim, GuardPart, LockEntry, PollCheck, Release, Runner, Session,
 };
 use crate::error::{LockError, LossReason, Lost, quote};
-use crate::owner::Owner;
 use crate::protocol::{Feature, MAX_LEASE, Request};
 use crate::runtime::{join_all, with_timers};
 use crate::telemetry::{self, HoldSpan};
@@ -45,7 +44,7 @@ pub struct Guard {
 /// Watches the lock of suspended work. Work that never suspends needs none.
 struct LossWatch<'a> {
     lost: BoxFuture<'a, ()>,
-    poll_check: Option<Arc<PollCheck>>,
+    poll_check: Arc<PollCheck>,
 }
 
 impl Guard {
@@ -80,23 +79,21 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// Returns [`Lost`] if the lock was lost before this call. A local handoff sends no request, so
-    /// a loss that only the backend knows of is reported to a later task instead.
-    ///
-    /// If your error type only has `#[from] LockError`, add `.map_err(LockError::from)` before `?`.
+    /// Returns [`LockError::Lost`] if the lock was lost before this call, and no other error. A local
+    /// handoff sends no request, so a loss that only the backend knows of is reported to a later task instead.
     ///
     /// # Cancel safety
     ///
     /// The lock is released even if the future is dropped, but not while it is kept unpolled.
-    pub async fn unlock(mut self) -> Result<(), Lost> {
+    pub async fn unlock(mut self) -> Result<(), LockError> {
         if self.fails_fast {
-            return self.end_failing_fast().await;
+            return Ok(self.end_failing_fast().await?);
         }
         let wait = match self.end()? {
             Some(release) => release.wait(),
             None => return Ok(()),
         };
-        with_timers(pin!(wait)).await
+        Ok(with_timers(pin!(wait)).await?)
     }
 
     /// Returns what is left to wait for. The guard must then be dropped.
@@ -346,61 +343,10 @@ impl Guard {
         self.parts[0].downgrade().await
     }
 
-    /// Runs a future that does not acquire this lock again, and then releases the lock. If the lock
-    /// is lost first, `work` is cancelled.
-    ///
-    /// **Acquiring the lock within `work` deadlocks**, unless this guard is itself a re-entry, or
-    /// belongs to the current [`Owner`]. Prefer [`Lock::call`](crate::Lock::call) or
-    /// [`with`](Self::with), which always allow it.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Lost`] if the work was cancelled, or may have overlapped with another holder.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future drops `work` and releases the lock.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = lockwright::Client::connect("memory://").await?;
-    /// # async fn render_receipt() {}
-    /// let guard = client.lock("order:42").await?;
-    /// guard.run(render_receipt()).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn run<F: IntoFuture>(self, work: F) -> Result<F::Output, Lost> {
-        let call = self.call_of_reentries();
-        for part in &self.parts {
-            part.set_runner(Runner::current());
-        }
-        let output = self.until_lost(call.as_ref(), pin!(work.into_future())).await;
-        drop(call);
-        let output = output.ok_or(Lost)?;
-        self.unlock().await.map(|()| output)
-    }
-
-    /// Returns the call through which `run` lets its work re-enter.
-    fn call_of_reentries(&self) -> Option<Call> {
-        let owner = Owner::current();
-        let is_reentrant = |part: &&GuardPart| {
-            let owner_mode = || part.view().holder()?.0.mode_of(owner.as_ref()?);
-            part.is_reentry || owner_mode().is_some()
-        };
-        let parts = self.parts.iter().filter(is_reentrant);
-        let mut views = parts.map(|part| part.view().clone()).peekable();
-        views.peek()?;
-        Some(CallStack::current().call(views))
-    }
-
     /// Polls `work` within `call` for as long as the lock is held.
     pub(super) fn until_lost<F: Future>(
         &self,
-        call: Option<&Call>,
+        call: &Call,
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = Option<F::Output>> {
         let mut watch = None;
@@ -409,46 +355,31 @@ impl Guard {
                 return Poll::Ready(None);
             }
             let _entered = self.span.enter();
-            let progress = match call {
-                Some(call) => call.enter(|| work.as_mut().poll(cx)),
-                None => poll_without_call(work.as_mut(), cx),
-            };
-            match progress {
+            match call.enter(|| work.as_mut().poll(cx)) {
                 Poll::Ready(output) => Poll::Ready(Some(output)),
-                Poll::Pending => self.poll_lost(call, &mut watch, cx).map(|()| None),
+                Poll::Pending => self.poll_lost(&mut watch, cx).map(|()| None),
             }
         })
     }
 
     #[inline]
-    fn poll_lost<'a>(
-        &'a self,
-        call: Option<&Call>,
-        watch: &mut Option<LossWatch<'a>>,
-        cx: &mut Context,
-    ) -> Poll<()> {
-        let watch = watch.get_or_insert_with(|| self.watch_for_loss(call));
-        if let Some(poll_check) = &watch.poll_check {
-            poll_check.on_poll(cx.waker());
-        }
+    fn poll_lost<'a>(&'a self, watch: &mut Option<LossWatch<'a>>, cx: &mut Context) -> Poll<()> {
+        let watch = watch.get_or_insert_with(|| self.watch_for_loss());
+        watch.poll_check.on_poll(cx.waker());
         watch.lost.as_mut().poll(cx)
     }
 
     /// Not inlined, because the unboxed future would enlarge each level of a recursion.
     #[inline(never)]
-    fn watch_for_loss(&self, call: Option<&Call>) -> LossWatch<'_> {
-        LossWatch {
-            lost: Box::pin(status::lost(self.status().views())),
-            poll_check: call.map(|_| self.attach_poll_check()),
-        }
-    }
-
-    fn attach_poll_check(&self) -> Arc<PollCheck> {
+    fn watch_for_loss(&self) -> LossWatch<'_> {
         let poll_check = PollCheck::new();
         for part in &self.parts {
             part.set_runner(Runner::Future(Arc::downgrade(&poll_check)));
         }
-        poll_check
+        LossWatch {
+            lost: Box::pin(status::lost(self.status().views())),
+            poll_check,
+        }
     }
 
     /// Moves every name into a holder, which callees can re-enter.
@@ -481,12 +412,6 @@ impl Guard {
     pub(crate) fn session(&self) -> &Arc<Session> {
         self.entries[0].session()
     }
-}
-
-/// Not inlined, because each level of a recursion would then have the work's temporaries twice.
-#[inline(never)]
-fn poll_without_call<F: Future>(work: Pin<&mut F>, cx: &mut Context) -> Poll<F::Output> {
-    work.poll(cx)
 }
 
 /// Commits kept holds, and returns the requests that identify them. If any name has failed,

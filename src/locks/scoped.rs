@@ -190,7 +190,7 @@ where
         let inline = pin!(None);
         let mut boxed = None;
         let future = scope.start_into(inline, &mut boxed, &mut self.work)?;
-        scope.guard.until_lost(Some(&scope.call), future).await
+        scope.guard.until_lost(&scope.call, future).await
     }
 
     async fn release<T, R>(
@@ -211,7 +211,7 @@ where
 
 impl Guard {
     /// Like [`Lock::with`], for a lock that is already acquired, such as an election's or a resumed
-    /// one. Unlike [`run`](Self::run), it always lets `work` re-enter the lock.
+    /// one.
     ///
     /// # Errors
     ///
@@ -235,6 +235,37 @@ impl Guard {
             let run = scope.run(work);
             run.await
         }
+    }
+
+    /// Runs a future under the lock, and then releases the lock. If the lock is lost first, `work` is
+    /// cancelled.
+    ///
+    /// As in [`with`](Self::with), code that `work` awaits [re-enters](Lock::call#re-entry) the lock.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Lost`] if the work was cancelled, or may have overlapped with another holder.
+    /// To keep the output of work that has finished, use `with`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work` and then releases the lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockwright::LockError> {
+    /// # let client = lockwright::Client::connect("memory://").await.unwrap();
+    /// # async fn render_receipt() {}
+    /// let guard = client.lock("order:42").await?;
+    /// guard.run(render_receipt()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn run<F: IntoFuture>(self, work: F) -> Result<F::Output, LockError> {
+        // The scope must own the future, so that it drops cancelled work before it releases the lock.
+        Ok(self.with(|_| work.into_future()).await?)
     }
 }
 
@@ -266,7 +297,7 @@ impl Scope {
         let work = self.start_boxed(&mut Some(work));
         async move {
             let output = match work {
-                Some(mut work) => self.guard.until_lost(Some(&self.call), work.as_mut()).await,
+                Some(mut work) => self.guard.until_lost(&self.call, work.as_mut()).await,
                 None => None,
             };
             let requested_keep = self.close();

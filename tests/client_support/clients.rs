@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use lockwright::{Client, Connect, Guard, Lost};
+use lockwright::{Client, Connect, Guard, LockError};
 use support::fence::{Fence, Writer};
 use support::progress::count_reaches;
 use support::time::{TEST_TIMEOUT, with_timeout};
@@ -80,7 +80,7 @@ pub async fn assert_stale_holder_is_fenced(
     holder.send("unlock");
     assert_eq!(
         holder.wait_for("unlocked").await,
-        format!("{:?}", Err::<(), _>(Lost))
+        format!("{:?}", Err::<(), _>(LockError::Lost))
     );
     assert!(next.is_held());
     next.unlock().await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client_support::harness::{Backend, spawn_waiter};
-use lockwright::{Client, LockError, Lost};
+use lockwright::{Client, LockError};
 use support::time::{with_timeout, with_timeout_after};
 use tokio::time::{Instant, sleep};
 
@@ -53,8 +53,8 @@ pub async fn guard_reports_a_lost_lock(backend: &Backend) -> Result {
         (guard.is_held(), guard.remaining(), guard.token()),
         (false, Duration::ZERO, token)
     );
-    assert_eq!(guard.unlock().await, Err(Lost));
-    assert_eq!(with_timeout("the work", work).await?, Err(Lost));
+    assert_eq!(guard.unlock().await, Err(LockError::Lost));
+    assert_eq!(with_timeout("the work", work).await?, Err(LockError::Lost));
     let guard = one.lock("a").await?;
     other.force_release(&other.inspect("a").await?[0]).await?;
     with_timeout("the loss", guard.lost()).await;
@@ -96,7 +96,7 @@ pub async fn max_hold_releases_a_stuck_holder(backend: &Backend) -> Result {
         started.elapsed()
     );
     assert!(!stuck.is_held() && next.is_held());
-    assert_eq!(stuck.unlock().await, Err(Lost));
+    assert_eq!(stuck.unlock().await, Err(LockError::Lost));
     next.unlock().await?;
     Ok(())
 }

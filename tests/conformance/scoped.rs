@@ -31,7 +31,7 @@ fn recurse(lock: Lock, depth: u32) -> BoxFuture<'static, Result<Vec<i64>>> {
         if depth.is_multiple_of(2) {
             lock.with(|held| descend(held.token())).await?
         } else {
-            let guard = lock.try_lock().await?.expect("a re-entry");
+            let guard = lock.try_lock().await?.expect("a free lock or a re-entry");
             let token = guard.token();
             guard.run(descend(token)).await?
         }
@@ -48,10 +48,14 @@ pub async fn callees_reenter(backend: &Backend) -> Result {
         client.lock_all(["e", "f"]),
         client.lock_any(["g", "h"]),
     ] {
-        let tokens = with_timeout("the recursion", tokio::spawn(recurse(lock, 20))).await??;
-        assert_eq!(tokens, [tokens[0]; 21]);
+        // The outermost level is `with` in one recursion, and `run` in the other.
+        for depth in [20, 21] {
+            let recursion = tokio::spawn(recurse(lock.clone(), depth));
+            let tokens = with_timeout("the recursion", recursion).await??;
+            assert_eq!(tokens, vec![tokens[0]; depth as usize + 1]);
+            wait_until_no_locks(&client).await;
+        }
     }
-    wait_until_no_locks(&client).await;
     Ok(())
 }
 

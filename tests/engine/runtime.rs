@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use client_support::harness::Backend;
 use futures_util::future::{join_all, try_join_all};
-use lockwright::{
-    Cached, Client, ConnectError, Fenced, Guard, Lock, LockError, Lost, Owner, RwLock,
-};
+use lockwright::{Cached, Client, ConnectError, Fenced, Guard, Lock, LockError, Owner, RwLock};
 use support::server::Server;
 use support::time::{eventually, within};
 use tokio::time::Instant;
@@ -109,7 +107,7 @@ fn use_after_runtime_shutdown(backend: Backend) -> Result {
         Some(LockError::Closed)
     );
     second.block_on(client.close());
-    assert_eq!(second.block_on(guard.unlock()), Err(Lost));
+    assert_eq!(second.block_on(guard.unlock()), Err(LockError::Lost));
     // None of these calls has retried for `unavailable_after`, which is 10 s.
     assert!(started.elapsed() < 10 * SECOND, "{:?}", started.elapsed());
     drop(second);

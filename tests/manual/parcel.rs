@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use lockwright::LockError;
-use support::database::{
-    connect, create_database, create_tables, until, until_blocked,
-};
+use support::database::{connect, create_database, create_tables, until, until_blocked};
 use support::failures::Failure;
 use support::service::Service;
 use support::time::{eventually, with_timeout};

@@ -123,7 +123,7 @@ async fn load_may_block_a_writer_for_most_of_a_lease() -> TestResult {
     };
     let write = async {
         sleep(SHORT).await;
-        Ok::<_, LockError>(writer.write("daily").await?.unlock().await?)
+        writer.write("daily").await?.unlock().await
     };
     let (value, ()) = tokio::try_join!(reader.get("daily", load), write)?;
     assert_eq!((*value, reader.get_if_cached("daily")), (1, None));

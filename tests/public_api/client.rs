@@ -149,7 +149,7 @@ async fn inspection(target: &Target, a: &Client, b: &Client) -> TestResult {
     send::<Result<(), LockError>>(b.force_release(&seen)).await?;
     lost.await;
     assert!(!guard.is_held() && guard.remaining().is_zero());
-    assert_eq!(guard.unlock().await, Err(Lost));
+    assert_eq!(guard.unlock().await, Err(LockError::Lost));
     let next = waiter.await??;
     b.force_release(&seen).await?; // spares later holders
     Ok(next.unlock().await?)

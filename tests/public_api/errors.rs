@@ -39,8 +39,6 @@ pub async fn check(a: &Client) -> TestResult {
         }
         assert_eq!(error.clone(), error);
     }
-    assert_eq!(LockError::from(Lost), LockError::Lost);
-    assert!(!Lost.to_string().is_empty());
     for connect in [
         Client::connect("nonsense://"),
         Client::connect("memory://?lease=soon"),

@@ -52,18 +52,21 @@ async fn locks(target: &Target, a: &Client, b: &Client) -> TestResult {
     assert!(timeout(SHORT, theirs.lock()).await.is_err());
     snapshot_with_waiters(a, "m", 0).await?; // a cancelled acquire leaves the queue
     let first = guard.token();
-    owned::<Result<(), Lost>>(guard.unlock()).await?;
+    owned::<Result<(), LockError>>(guard.unlock()).await?;
     let guard = theirs.clone().await?;
     assert!(guard.token() > first);
     drop(guard);
     let guard = mine.try_lock_for(LONG).await?.expect("drop releases");
-    assert_eq!(owned::<Result<u8, Lost>>(guard.run(ready(7))).await, Ok(7));
+    assert_eq!(
+        owned::<Result<u8, LockError>>(guard.run(ready(7))).await,
+        Ok(7)
+    );
     let local = std::rc::Rc::new(1); // work may borrow, need not be Send, and may be any IntoFuture
     assert_eq!(mine.lock().await?.run(async { *local }).await, Ok(1));
     mine.lock().await?.run(a.lock("inner")).await??.unlock().await?;
     assert_eq!(
         mine.max_hold(SHORT).await?.run(pending::<()>()).await,
-        Err(Lost)
+        Err(LockError::Lost)
     );
 
     if !target.is(&["zookeeper"]) {

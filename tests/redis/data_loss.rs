@@ -1,7 +1,7 @@
 //! A server that loses its data, or is replaced by one that never had it.
 
 use client_support::clients::wait_until_no_locks;
-use lockwright::{LockError, Lost};
+use lockwright::LockError;
 use support::proxy::Proxy;
 use support::server::Server;
 use support::time::with_timeout;
@@ -21,7 +21,7 @@ async fn holder_loses_the_lock_and_waiter_acquires_it() -> Result {
         let next = with_timeout("the lock", contended.next).await??;
         assert!(next.token() > contended.guard.token());
         with_timeout("the loss notification", contended.guard.lost()).await;
-        assert_eq!(contended.guard.unlock().await, Err(Lost));
+        assert_eq!(contended.guard.unlock().await, Err(LockError::Lost));
         assert!(next.is_held());
         next.unlock().await?;
         wait_until_no_locks(&contended.holder).await;
@@ -37,7 +37,7 @@ async fn unlock_reports_undetected_loss() -> Result {
     let client = connect(server.url()).await;
     let guard = client.lock("a").await?;
     command(&server, "FLUSHALL");
-    assert_eq!(guard.unlock().await, Err(Lost));
+    assert_eq!(guard.unlock().await, Err(LockError::Lost));
     Ok(())
 }
 
@@ -89,6 +89,6 @@ async fn new_grants_rise_after_data_loss_and_a_stale_local_handoff_is_fenced() -
     assert!(first_token < handed_off.token() && handed_off.token() < granted.token());
     let stale_write = client.fenced("a").set(handed_off.token(), "stale").await;
     assert_eq!(stale_write, Err(LockError::Lost));
-    assert_eq!(handed_off.unlock().await, Err(Lost));
+    assert_eq!(handed_off.unlock().await, Err(LockError::Lost));
     Ok(())
 }

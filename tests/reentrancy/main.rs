@@ -14,6 +14,7 @@ mod call;
 mod call_path;
 mod cost;
 mod cycles;
+mod guard_run;
 mod model;
 mod programs;
 mod resume;

@@ -108,10 +108,8 @@ impl GuardPart {
     }
 
     pub fn set_runner(&self, runner: Runner) {
-        match (&self.view.source, runner) {
-            (Source::Holder(holder, guard), runner) => holder.set_runner(*guard, runner),
-            (Source::Ticket(ticket), Runner::Task(user)) => ticket.move_to(user),
-            (Source::Ticket(_), _) => {}
+        if let Source::Holder(holder, guard) = &self.view.source {
+            holder.set_runner(*guard, runner);
         }
     }
 

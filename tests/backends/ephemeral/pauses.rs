@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockwright::{Client, Lost};
+use lockwright::{Client, LockError};
 use support::fence::Fence;
 use support::time::with_timeout;
 use support::worker::Worker;
@@ -36,6 +36,10 @@ pub async fn assert_grant_ends_with_the_session(
     let _guard = with_timeout("the next grant", other.lock("a").lock()).await?;
     worker.send("unlock");
     let outcome = worker.wait_for("unlocked").await;
-    assert_eq!(outcome, format!("{:?}", Err::<(), _>(Lost)), "two holders");
+    assert_eq!(
+        outcome,
+        format!("{:?}", Err::<(), _>(LockError::Lost)),
+        "two holders"
+    );
     Ok(())
 }

@@ -133,13 +133,8 @@ async fn guard_with(request: Request) -> Result<String> {
         .map_err(LockError::from)?
 }
 
-/// This work cannot re-enter the guard's lock, so it starts one layer further down.
 async fn guard_run(request: Request) -> Result<String> {
-    report_lock(&request)
-        .await?
-        .run(statement(&request))
-        .await
-        .map_err(LockError::from)?
+    report_lock(&request).await?.run(report(&request)).await?
 }
 
 async fn guard_with_blocking(request: Request) -> Result<String> {

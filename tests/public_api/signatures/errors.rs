@@ -3,9 +3,7 @@
 use super::*;
 
 fn _traits() {
-    implements!([ConnectError, LockError, Lost]: Error + Display);
-    implements!([Lost]: Copy);
-    implements!([LockError]: From<Lost>);
+    implements!([ConnectError, LockError]: Error + Display);
     implements!([LossReason]: Copy + Display);
     implements!([WithError<Bare>]: Error + Send + Sync + From<LockError>);
     implements!([LockError]: From<WithError<Bare>>);

@@ -229,7 +229,7 @@ pub async fn election(meter: &Meter, clients: usize) -> Cost {
         meter.spawn(async move {
             let term = election.campaign("address").await?;
             sleep(SECOND).await;
-            Ok(term.unlock().await?)
+            term.unlock().await
         });
     }
     meter.measure_tasks().await

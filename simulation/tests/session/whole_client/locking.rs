@@ -268,7 +268,7 @@ impl Attempt {
                     let resumed = async {
                         let guard = handle.resume(&table).await?;
                         attempt.begin_under(&guard).run(body).await;
-                        Ok(guard.unlock().await?)
+                        guard.unlock().await
                     };
                     attempt.finish(owner.scope(resumed).await);
                 };

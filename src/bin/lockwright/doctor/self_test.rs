@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockwright::cli_support::find_lock;
-use lockwright::{Client, LockError, LockInfo, Lost};
+use lockwright::{Client, LockError, LockInfo};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,8 +18,6 @@ pub type Result<T = ()> = std::result::Result<T, SelfTestError>;
 pub enum SelfTestError {
     #[error(transparent)]
     Backend(#[from] LockError),
-    #[error(transparent)]
-    Lost(#[from] Lost),
     #[error("not finished after {TIMEOUT:?} (check the backend's load and the user's permissions)")]
     TimedOut(#[from] Elapsed),
     #[error("{0} (check the user's permissions, and that the server is supported)")]

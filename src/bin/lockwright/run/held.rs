@@ -45,6 +45,6 @@ impl HeldLocks {
 
     pub async fn unlock(self) -> Result<(), LockError> {
         let results = join_all(self.guards.into_iter().map(Guard::unlock)).await;
-        results.into_iter().try_for_each(|result| Ok(result?))
+        results.into_iter().collect()
     }
 }

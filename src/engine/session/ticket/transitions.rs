@@ -230,11 +230,6 @@ impl Ticket {
         })
     }
 
-    /// Records that a guard has moved to another task.
-    pub fn move_to(&self, user: User) {
-        self.modify(|state| state.user = state.user.and(Some(user)));
-    }
-
     /// Ends the hold after `limit`, regardless of renewals.
     pub fn set_deadline(&self, limit: Duration) {
         self.update(|state, now| state.deadline = now.checked_add(limit));

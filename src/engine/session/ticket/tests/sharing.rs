@@ -131,14 +131,12 @@ async fn age_of_a_hold_counts_from_the_arrival_of_its_grant() {
 
 /// The deadlock warning would name a task that no longer has the lock.
 #[tokio::test(start_paused = true)]
-async fn user_follows_the_guard_while_the_lock_is_held() {
+async fn user_is_known_while_the_lock_is_held() {
     let other = tokio::spawn(async { User::current() }).await.unwrap();
     let ticket = used_hold();
     assert_eq!(ticket.user(), Some(User::current()));
     assert_ne!(ticket.user(), Some(other));
 
-    ticket.move_to(other);
-    assert_eq!(ticket.user(), Some(other));
     advance(LEASE).await;
     assert_eq!(ticket.user(), None);
 }
