@@ -25,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the released builds come from the history
+          fetch-depth: 0 # the latest release comes from the history
       - run: .ci/run
 
   platforms:

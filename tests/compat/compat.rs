@@ -1,14 +1,11 @@
-//! The released builds and the current one share locks and data.
+//! The latest release and the current build share locks and data.
 //!
-//! [`rolling_upgrade`] runs two builds side by side. [`stored_data`] opens what a release has left
-//! on the server. The files in `scenarios` are not modules: `rolling_upgrade` includes each of them
-//! once per release.
+//! [`rolling_upgrade`] runs both side by side. [`stored_data`] opens what the release has left on the
+//! server. The files in `scenarios` are not modules: most are included once per direction.
 
 #[macro_use(wait_for_waiters)]
 extern crate client_support;
 
-#[macro_use]
-mod common_data;
 #[macro_use]
 mod directions;
 mod fence_table;

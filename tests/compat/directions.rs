@@ -1,8 +1,7 @@
 //! Runs a scenario as an upgrade and as a rollback.
 
 /// Defines the module `$name` from `scenarios/$name.rs`, which uses `first_build` and `second_build`.
-/// The builds have distinct types, so the file is compiled for each direction. The caller imports
-/// the release as `released`.
+/// The builds have distinct types, so the file is compiled for each direction.
 macro_rules! both_directions {
     // The file has its own tests.
     ($name:ident, own tests) => {
@@ -25,12 +24,12 @@ macro_rules! both_directions {
     };
     (@include $name:ident) => {
         pub mod upgrade {
-            use {super::super::released as first_build, lockwright as second_build};
+            use {lockwright as second_build, released as first_build};
             include!(concat!("scenarios/", stringify!($name), ".rs"));
         }
 
         pub mod rollback {
-            use {super::super::released as second_build, lockwright as first_build};
+            use {lockwright as first_build, released as second_build};
             include!(concat!("scenarios/", stringify!($name), ".rs"));
         }
     };

@@ -1,16 +1,19 @@
 //! Guards against a workload that no longer reaches part of the script.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use simulation::server::Server;
 
 use crate::fairness::Fairness;
+use crate::workload::Call;
 
 #[derive(Default)]
 pub struct Coverage {
     replies: BTreeSet<String>,
     events: BTreeSet<String>,
     has_inserted_waiter: bool,
+    /// Counts each `<operation> <first word of the reply>`.
+    outcomes: BTreeMap<String, usize>,
 }
 
 impl Coverage {
@@ -20,6 +23,22 @@ impl Coverage {
         self.events
             .extend(server.db.published.iter().map(|message| kind(&message.payload)));
         self.has_inserted_waiter |= server.db.commands.iter().any(|it| it[0] == "LINSERT");
+    }
+
+    pub fn record_outcome(&mut self, call: &Call, reply: &[String]) {
+        for kind in reply.iter().filter_map(|text| text.split(' ').next()) {
+            *self.outcomes.entry(format!("{} {kind}", call.argv[0])).or_default() += 1;
+        }
+    }
+
+    pub fn assert_outcomes(&self, expected: &[&str]) {
+        for outcome in expected {
+            assert!(
+                self.outcomes.contains_key(*outcome),
+                "the sample never reaches {outcome:?}: {:?}",
+                self.outcomes
+            );
+        }
     }
 
     /// Fair tickets have to reach their rules, and other tickets must not.

@@ -14,7 +14,7 @@ const FIRST_WRITER: Range<usize> = 9000..9001;
 const SECOND_WRITER: Range<usize> = 9001..9002;
 
 /// One lock, on which each ticket belongs to a client of its own.
-pub struct Lock<'a> {
+struct Lock<'a> {
     script: &'a str,
     server: Server,
     fields_read: usize,
@@ -101,7 +101,7 @@ impl<'a> Lock<'a> {
 }
 
 /// A process that starts or closes meets every key of a cache in the same state, at the same time.
-pub fn check_cost_of_old_locks(script: &str) {
+fn check_cost_of_old_locks(script: &str) {
     const READERS: usize = 300;
     let mut lock = Lock::old(script, READERS);
     let old = lock.server.db.keys.clone();
@@ -127,8 +127,15 @@ fn readers_of_an_old_lock_do_not_read_each_other() {
     check_cost_of_old_locks(LOCK_SCRIPT);
 }
 
+#[test]
+#[should_panic(expected = "fields per request")]
+fn detects_readers_that_always_scan_an_old_lock() {
+    let sampled = "(is_overdue and is_sampled(request.ticket, holds))";
+    check_cost_of_old_locks(&mutate_script(sampled, "is_overdue"));
+}
+
 /// Runs `scenario` with 30 and 300 readers.
-pub fn check_linear(script: &str, scenario: fn(&mut Lock, usize)) {
+fn check_linear(script: &str, scenario: fn(&mut Lock, usize)) {
     let [few, many] = [30, 300].map(|readers| {
         let mut lock = Lock::new(script);
         scenario(&mut lock, readers);
@@ -142,7 +149,7 @@ pub fn check_linear(script: &str, scenario: fn(&mut Lock, usize)) {
 }
 
 /// Two writers wait for caches, a quarter of which have crashed, while further lookups queue.
-pub fn write_beside_dead_readers(lock: &mut Lock, readers: usize) {
+fn write_beside_dead_readers(lock: &mut Lock, readers: usize) {
     let (dead, live) = (0..readers / 4, readers / 4..readers);
     let [early, late, impatient] = [1, 2, 3].map(|it| it * readers..(it + 1) * readers);
     lock.each("try", 0..readers, ENTRY, "granted");
@@ -174,6 +181,13 @@ pub fn write_beside_dead_readers(lock: &mut Lock, readers: usize) {
 #[test]
 fn write_beside_dead_readers_is_linear() {
     check_linear(LOCK_SCRIPT, write_beside_dead_readers);
+}
+
+#[test]
+#[should_panic(expected = "fields per reader")]
+fn detects_readers_that_scan_before_they_queue() {
+    let script = mutate_script("wait_behind(lock, request, summary, head) or nil", "nil");
+    check_linear(&script, write_beside_dead_readers);
 }
 
 #[test]

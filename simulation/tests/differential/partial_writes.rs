@@ -5,21 +5,17 @@ use std::collections::BTreeSet;
 
 use simulation::database::{Database, allocates};
 use simulation::server::Server;
-use simulation::{LOCK_SCRIPT, seeds};
+use simulation::{LOCK_SCRIPT, mutate_script, seeds};
 
 use crate::coverage::Coverage;
 use crate::fairness::Fairness;
 use crate::workload::{self, Call};
 
-fn calls(seed: u64, script: &str, fairness: Fairness) -> Vec<Call> {
+fn calls(seed: u64, fairness: Fairness) -> Vec<Call> {
     let mut calls = workload::with_receipts(seed);
     workload::add_transfers_and_resizes(seed, &mut calls);
     for call in &mut calls {
         call.is_full = false;
-        if matches!(&*call.argv[0], "free" | "finish") && script != LOCK_SCRIPT {
-            call.argv[0] = "release".to_owned();
-            call.keys.truncate(2);
-        }
     }
     fairness.apply(seed, calls)
 }
@@ -51,10 +47,10 @@ impl Tickets {
 }
 
 /// Runs each call with memory for none of its allocations, for one, and so on.
-pub fn refuse_each_allocation(seed: u64, script: &str, fairness: Fairness) {
+fn refuse_each_allocation(seed: u64, script: &str, fairness: Fairness) {
     let (mut server, mut failing) = (Server::default(), Server::default());
     let mut coverage = Coverage::default();
-    for call in calls(seed, script, fairness) {
+    for call in calls(seed, fairness) {
         let mut start = server.db.keys.clone();
         start.retain(|key, _| call.keys.contains(key));
         let mut before = Tickets::of(&call, &server.db);
@@ -90,10 +86,10 @@ pub fn refuse_each_allocation(seed: u64, script: &str, fairness: Fairness) {
 
 /// Only a new waiter may need a queue that the call has emptied. By then, the handoff is complete,
 /// except that a returning waiter, which is now alone, may still receive a lease of its own.
-pub fn check_emptied_keys(seed: u64, script: &str, fairness: Fairness) {
+fn check_emptied_keys(seed: u64, script: &str, fairness: Fairness) {
     let mut server = Server::default();
     let mut coverage = Coverage::default();
-    for call in calls(seed, script, fairness) {
+    for call in calls(seed, fairness) {
         coverage.record(&call.run(&mut server, script), &server);
         for command in &server.db.commands_on_emptied_keys {
             assert_eq!(command[0], "RPUSH", "an emptied key is used: {call:?}");
@@ -128,4 +124,21 @@ fn slot_migration_interrupts_no_handoff() {
             check_emptied_keys(seed, LOCK_SCRIPT, fairness);
         }
     }
+}
+
+#[test]
+#[should_panic(expected = "is lost")]
+fn detects_a_transfer_that_removes_before_it_adds() {
+    let script = mutate_script(
+        "forget(state, source.ticket) --",
+        "forget(state, source.ticket) delete_field(lock, source.ticket) --",
+    );
+    refuse_each_allocation(0, &script, Fairness::None);
+}
+
+#[test]
+#[should_panic(expected = "an emptied key")]
+fn detects_a_read_of_the_queue_after_its_last_handoff() {
+    let script = mutate_script("lock.is_drained = not head", "lock.is_drained = false");
+    check_emptied_keys(0, &script, Fairness::None);
 }

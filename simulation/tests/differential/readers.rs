@@ -229,3 +229,21 @@ fn detects_a_release_that_leaves_expired_holds_before_a_writer() {
 fn detects_readers_that_wait_for_a_crashed_writer() {
     compare_mutated("liveness.expires_at <= lock.now_ms", "false");
 }
+
+#[test]
+fn readers_granted_together_are_not_contended() {
+    let (write, read) = ("1000000000 1000000000 8000 ", "1 1000000000 8000 ");
+    let mut server = Server::default();
+    server.db.subscriptions.insert("wake:a".to_owned());
+    for argv in [
+        ["acquire", "a:1", write, "0"],
+        ["acquire", "a:2", read, "0"],
+        ["acquire", "a:3", read, "0"],
+        ["release", "a:1", write, "0"],
+    ] {
+        server.eval(LOCK_SCRIPT, &["{K}", "{K}:queue"], &argv).unwrap();
+    }
+    let messages = server.db.published.iter();
+    let flags: Vec<_> = messages.filter_map(|it| it.payload.split(' ').nth(4)).collect();
+    assert_eq!(flags, ["0", "0"]);
+}

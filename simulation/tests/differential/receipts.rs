@@ -9,8 +9,8 @@ const RECEIPT: &str = "{k}:done:a";
 /// The leading zero of a short lease is no part of the receipt's lifetime.
 const TERMS: &str = "1000000000 1000000000 08000 ";
 
-/// Checks that the locks and messages are as if `script` had got `free` for each `finish`.
-pub fn compare_with_free(seed: u64, script: &str) {
+/// Checks that the locks and messages are as if the script had got `free` for each `finish`.
+fn compare_with_free(seed: u64) {
     println!("LOCKWRIGHT_SEED={seed}");
     let (mut server, mut reference) = (Server::default(), Server::default());
     let mut receipts = 0;
@@ -19,7 +19,7 @@ pub fn compare_with_free(seed: u64, script: &str) {
     {
         let (reply, plain_reply) = (
             call.run(&mut server, LOCK_SCRIPT),
-            plain.run(&mut reference, script),
+            plain.run(&mut reference, LOCK_SCRIPT),
         );
         let mut locks = server.db.keys.clone();
         locks.retain(|key, _| !key.contains(":done:"));
@@ -65,7 +65,7 @@ fn held_locks() -> [Server; 2] {
 #[test]
 fn finish_changes_a_lock_as_free_does() {
     for seed in seeds(3) {
-        compare_with_free(seed, LOCK_SCRIPT);
+        compare_with_free(seed);
     }
 }
 

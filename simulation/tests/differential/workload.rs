@@ -109,8 +109,7 @@ pub fn generate(seed: u64) -> Vec<Call> {
                 Some(older) if is_orderly => (older, "release"),
                 _ => (&tickets[rng.usize(..tickets.len())], pick(rng, &OPERATIONS)),
             };
-            // A second lease would queue the ticket twice. After two handoffs to one ticket, version 1
-            // can shorten its hold, which version 2 never does.
+            // A second lease would queue the ticket twice.
             let lease = if operation == "acquire" {
                 ticket.lease
             } else {
@@ -152,7 +151,7 @@ pub fn generate(seed: u64) -> Vec<Call> {
 }
 
 /// Returns the calls of [`generate`], with most releases sent as `free` and the others with a long
-/// lease at times. The oldest scripts know neither.
+/// lease at times.
 pub fn with_plain_releases(seed: u64) -> Vec<Call> {
     let mut rng = Rng::with_seed(seed);
     let mut calls = generate(seed);
@@ -201,20 +200,6 @@ pub fn add_transfers_and_resizes(seed: u64, calls: &mut [Call]) {
 
 fn lock_keys(name: &str) -> Vec<String> {
     vec![format!("ns:{{{name}}}"), format!("ns:{{{name}}}:queue")]
-}
-
-/// Applies the one intended difference to the messages of a call to version 1. It flags a grant as
-/// contended even if the next waiter is granted too, where version 2 repeats the last grant's flag.
-pub fn share_contended_flag(messages: &mut [Message]) {
-    let mut last_flag = None;
-    for message in messages.iter_mut().rev() {
-        if let ["granted", ticket, token, lease, flag, key] =
-            message.payload.split(' ').collect::<Vec<_>>()[..]
-        {
-            let flag = last_flag.get_or_insert(flag.to_owned());
-            message.payload = format!("granted {ticket} {token} {lease} {flag} {key}");
-        }
-    }
 }
 
 /// Sorts each run of `gone` or `wanted` messages, which follow the unspecified order of a hash.

@@ -1,6 +1,5 @@
-// What every release supports: exclusion, handoffs, tokens, permits, fenced and cached values, kept
-// holds and owners. Included by `rolling_upgrade.rs`, which defines `first_build` and
-// `second_build`.
+// Exclusion, handoffs, tokens, permits, fenced and cached values, kept holds and owners. Included
+// by `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
@@ -25,7 +24,7 @@ pub async fn run(url: &str, namespace: &str) -> Result<()> {
     clients.locks_exclude_and_hand_off().await?;
     clients.tokens_rise_under_contention().await?;
     clients.readers_share().await?;
-    // The remaining scenarios run wherever the released build has the feature.
+    // The remaining scenarios run wherever the backend has the feature.
     if !url.starts_with("redisson") {
         clients.semaphores_share_permits().await?;
         clients.fenced_values_are_shared().await?;

@@ -1,5 +1,5 @@
-// The probes of waiting calls, beside a release that may know only those of lookups. Included by
-// `rolling_upgrade.rs`, which defines `released`.
+// The probes of waiting calls report a real cycle, and none among the other build's siblings.
+// Included by `rolling_upgrade.rs`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-// Since 0.1.5, a `fail_fast` lock leaves its releases to the background during an outage, and a waiter
-// of the other build depends on them. Included by `rolling_upgrade.rs`, which defines `first_build`
-// and `second_build`.
+// A `fail_fast` lock leaves its releases to the background during an outage, and a waiter of the
+// other build depends on them. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// `second_build`.
 
 use std::time::Duration;
 

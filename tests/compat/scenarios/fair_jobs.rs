@@ -49,7 +49,7 @@ impl Clients {
         let labels = ["invoice: ü 42", "a b:1/kept:2..", &"ü".repeat(20)];
         let holder = first.lock("jobs").fair().label(labels[0]).await?;
         let head = tokio::spawn(second.lock("jobs").fair().label(labels[1]).lock());
-        // In Redisson's format, a released build lists a waiter just before it has its place.
+        // In Redisson's format, a build can list a waiter just before it has its place.
         wait_for_waiters!(first, "jobs", 1).await;
         wait_for_waiters!(second, "jobs", 1).await;
         let tail = tokio::spawn(first.lock("jobs").fair().label(labels[2]).lock());

@@ -1,5 +1,5 @@
 // Both builds share a fair queue through outages, while a fleet is upgraded and rolled back. Included
-// by `rolling_upgrade.rs`, which defines `released` and `BUILDS_THAT_REJOIN`.
+// by `rolling_upgrade.rs`.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
@@ -168,8 +168,7 @@ impl Fleet {
     }
 
     /// The operator passes any waiters that are still queued, and holds the lock until all are back.
-    /// So the order does not depend on how fast they return. Waiters of 0.1.8 join at the tail,
-    /// so this sequence leaves their numbers out of order among the others.
+    /// So the order does not depend on how fast they return.
     async fn reconnect_out_of_order(&self) -> Result<()> {
         let _guard = self.operator.acquire().await?;
         self.operator.wait_for_waiters(0).await;
@@ -180,12 +179,11 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until every job has succeeded, and returns the order of those that can rejoin.
+    /// Waits until every job has succeeded, and returns their order.
     async fn drain(&mut self) -> Result<Vec<usize>> {
         try_join_steadily(self.jobs.drain(..).map(async |job| job.await?)).await?;
-        let mut order = std::mem::take(&mut *self.resource.order.lock().unwrap());
+        let order = std::mem::take(&mut *self.resource.order.lock().unwrap());
         ensure!(order.len() == RUNNERS * JOBS_PER_RUNNER, "ran {order:?}");
-        order.retain(|job| BUILDS_THAT_REJOIN.contains(&self.runners[job % RUNNERS].build));
         Ok(order)
     }
 }

@@ -1,6 +1,6 @@
-// Since 0.1.5, the waiters of both builds back off far back in a queue, so one of them has to notice
-// that the waiters ahead have crashed. Included by `rolling_upgrade.rs`, which defines `first_build`
-// and `second_build`.
+// The waiters of both builds back off far back in a queue, so one of them has to notice that the
+// waiters ahead have crashed. Included by `rolling_upgrade.rs`, which defines `first_build` and
+// `second_build`.
 
 use std::time::Duration;
 

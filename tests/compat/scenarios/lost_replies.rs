@@ -1,5 +1,5 @@
-// Since 0.1.8, a write whose last reply is lost relies on its receipt, which the other build has to
-// leave alone. Included by `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
+// A write whose last reply is lost relies on its receipt, which the other build has to leave alone.
+// Included by `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use std::sync::Arc;
 

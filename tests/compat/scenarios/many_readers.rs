@@ -1,5 +1,5 @@
-// Since version 3, the Redis script keeps a summary of many readers, which earlier versions do not
-// maintain. Included by `rolling_upgrade.rs`, which defines `released`.
+// Both builds share the summary that the Redis script keeps of many readers. Included by
+// `rolling_upgrade.rs`.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -121,7 +121,6 @@ impl Fixture {
     }
 
     async fn assert_excluded(&self, mode: Mode, case: &str) -> Result<()> {
-        // The current build goes first, because a released script may delete the summary.
         for build in BUILDS {
             let guard = self.lock(build, mode).try_lock().await?;
             assert!(guard.is_none(), "{build:?} was admitted: {case}");
@@ -165,7 +164,7 @@ async fn queued_writer_follows_the_last_reader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_outside_the_summary_exclude_writers() -> Result<()> {
+async fn released_readers_exclude_writers_after_the_others_have_left() -> Result<()> {
     let fixture = Fixture::start().await?;
     let summarized = fixture.add_summarized_readers().await?;
     let others = fixture.add_readers(Build::Released).await?;
@@ -181,7 +180,7 @@ async fn readers_outside_the_summary_exclude_writers() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_summary_admits_no_reader_beside_a_released_writer() -> Result<()> {
+async fn forced_release_leaves_no_summary_that_admits_readers() -> Result<()> {
     let fixture = Fixture::start().await?;
     // The released script removes every reader, including those that the summary counts.
     let readers = fixture.add_summarized_readers().await?;

@@ -1,5 +1,5 @@
-// A release from before receipts does not take one for a lock. Included by `rolling_upgrade.rs`, which
-// defines `released`.
+// The release does not take a receipt of the current build for a lock. Included by
+// `rolling_upgrade.rs`.
 
 use anyhow::{Result, ensure};
 use support::time::with_timeout;

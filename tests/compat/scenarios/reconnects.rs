@@ -1,6 +1,5 @@
-// Since 0.1.4, a cache does not renew its entries after a reconnect, so it relies on a writer of
-// the other build to ask again. Included by `rolling_upgrade.rs`, which defines `first_build` and
-// `second_build`.
+// A cache does not renew its entries after a reconnect, so it relies on a writer of the other build
+// to ask again. Included by `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use std::future::ready;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-// Since 0.1.9, a waiting call passes on the probes of others. Included by `rolling_upgrade.rs`, which
-// defines `released`.
+// A waiting call passes on the probes of the other build. Included by `rolling_upgrade.rs`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-// The signals that 0.1.3 added: labelled tickets, which each build must read as the other means
-// them. Included by `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
+// Signals are labelled tickets, which each build must read as the other means them. Included by
+// `rolling_upgrade.rs`, which defines `first_build` and `second_build`.
 
 use std::time::Duration;
 

@@ -11,9 +11,9 @@ use support::time::with_timeout;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::common_data::HOUR;
 use crate::fence_table::{NAMES, create_database, rows};
 
+const HOUR: Duration = Duration::from_secs(3600);
 const ROUNDS: usize = 10;
 
 struct Hosts {
