@@ -96,7 +96,7 @@ async fn fence_table_keeps_its_tokens() -> Result<()> {
         let rows = async || sqlx_0_8::query_as::<_, (String, i64)>(SELECT).fetch_all(&pool).await;
         let patient = FencedPool::new(pool.clone()).time_limit(Duration::from_secs(3600));
 
-        // Tokens in memory follow the clock, so they are stale once the rows are ahead of it.
+        // Once the rows are ahead of the clock, a holder on another backend has a stale token.
         let shift = format!(
             "UPDATE {FENCE} SET token = token + {}",
             fixture.counter_shift()
