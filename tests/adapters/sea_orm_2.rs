@@ -14,8 +14,6 @@ mod library;
 #[path = "sea_orm/outliving.rs"]
 mod outliving;
 mod pooler;
-#[path = "released/sea_orm.rs"]
-mod released;
 #[path = "../transaction/tenants.rs"]
 mod tenants;
 

@@ -4,15 +4,14 @@ use anyhow::Result;
 use futures_util::future::try_join_all;
 use lockwright::sql::Adapter;
 use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseTransaction, DbErr, IsolationLevel,
-    TransactionTrait,
+    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend,
+    DbErr, IsolationLevel, Statement, TransactionTrait, Value,
 };
 use support::service::Service;
 
 use crate::deposit;
 use crate::fixture::World;
 use crate::library::{POOLER_OPTIONS, ROUND_TRIPS, connect, execute, query_on, take_connection};
-use crate::released::Db;
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
@@ -39,16 +38,16 @@ async fn pool_that_does_not_test_its_connections_saves_a_round_trip() -> Result<
     Ok(())
 }
 
-/// It builds on the released adapter, which this also keeps working.
+/// An adapter that chooses the isolation level. It is only for work that begins no nested transaction.
 #[derive(Clone)]
-struct Serializable(Db);
+struct Serializable(DatabaseConnection);
 
 impl Adapter for Serializable {
     type Transaction = DatabaseTransaction;
     type Error = DbErr;
 
     async fn begin(&self) -> Result<DatabaseTransaction, DbErr> {
-        self.0.0.begin_with_config(Some(IsolationLevel::Serializable), None).await
+        self.0.begin_with_config(Some(IsolationLevel::Serializable), None).await
     }
 
     async fn query(
@@ -56,15 +55,18 @@ impl Adapter for Serializable {
         sql: String,
         values: Vec<String>,
     ) -> Result<Vec<String>, DbErr> {
-        <Db as Adapter>::query(tx, sql, values).await
+        let values = values.into_iter().map(Value::from);
+        let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
+        let rows = tx.query_all_raw(statement).await?;
+        rows.iter().map(|row| row.try_get("", "value")).collect()
     }
 
     async fn commit(tx: DatabaseTransaction) -> Result<(), DbErr> {
-        <Db as Adapter>::commit(tx).await
+        tx.commit().await
     }
 
     async fn rollback(tx: DatabaseTransaction) -> Result<(), DbErr> {
-        <Db as Adapter>::rollback(tx).await
+        tx.rollback().await
     }
 }
 
@@ -72,7 +74,7 @@ impl Adapter for Serializable {
 #[ignore = "needs PostgreSQL and Redis"]
 async fn begin_of_an_adapter_sets_the_isolation_level() -> Result<()> {
     let world = World::new().await?;
-    let db = Serializable(Db(world.a.pool.clone()));
+    let db = Serializable(world.a.pool.clone());
     let write = world.a.client.lock("a").transaction(&db, async |tx| {
         let insert = "INSERT INTO ledger
             SELECT 1 WHERE current_setting('transaction_isolation') = 'serializable'";
