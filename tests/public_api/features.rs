@@ -1,4 +1,4 @@
-//! The Cargo features of the released builds, and the versions of `metrics` and sqlx that they admit.
+//! The Cargo features of the released builds, and the versions of other crates that they admit.
 
 const MANIFEST: &str = include_str!("../../Cargo.toml");
 
@@ -36,6 +36,17 @@ fn sqlx_features_keep_their_series() {
         let enabled = definition(&format!("sqlx-postgres-{suffix}")).expect("the feature");
         assert!(enabled.contains(&format!("\"dep:sqlx_{suffix}\"")));
         let dependency = format!("\nsqlx_{suffix} = {{ package = \"sqlx\", version = \"{series}");
+        assert!(MANIFEST.contains(&dependency), "{dependency}");
+    }
+}
+
+#[test]
+fn deadpool_features_keep_their_series() {
+    for (suffix, series) in [("0_14", "0.14"), ("0_15", "0.15")] {
+        let enabled = definition(&format!("deadpool-postgres-{suffix}")).expect("the feature");
+        assert!(enabled.contains(&format!("\"dep:deadpool_postgres_{suffix}\"")));
+        let package = format!("package = \"deadpool-postgres\", version = \"{series}");
+        let dependency = format!("\ndeadpool_postgres_{suffix} = {{ {package}");
         assert!(MANIFEST.contains(&dependency), "{dependency}");
     }
 }
