@@ -8,6 +8,8 @@ mod failures;
 #[path = "deadpool/library.rs"]
 mod library;
 mod pooler;
+#[path = "deadpool/statements.rs"]
+mod statements;
 #[path = "../transaction/tenants.rs"]
 mod tenants;
 
