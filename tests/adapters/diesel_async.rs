@@ -33,7 +33,7 @@ mod library {
     pub const HAS_SQLSTATE: bool = false;
     pub const ABANDONED: Abandoned = Abandoned::FailsTheWrite;
     pub const COMMITS_OF_LONG_SOAK: usize = 5000;
-    pub const ROUND_TRIPS: usize = 8;
+    pub const ROUND_TRIPS: usize = 6;
 
     #[derive(QueryableByName)]
     struct Row {
