@@ -3,9 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
-use super::config_file::{ConfigFile, write_window};
+use super::config_binary::{write_password, write_window};
 use super::connect::Connect;
 use crate::duration::{InUnits, WrittenDuration};
 use crate::telemetry;
@@ -27,15 +27,17 @@ use crate::telemetry;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "ConfigFile")]
+#[derive(Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Config {
     /// The backend's URL. It may contain a password, so `Debug` omits it; `Serialize` does not.
     pub url: String,
     /// Overrides the URL's password, and needs no percent-encoding. `Debug` omits it; `Serialize`
     /// does not.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "write_password"
+    )]
     pub password: Option<String>,
     /// See [`Connect::lease`].
     #[serde(serialize_with = "write_duration")]

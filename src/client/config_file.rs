@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use serde::Deserialize;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
-use serde::{Deserialize, Serialize, Serializer, ser};
 
 use super::config::{Config, WrittenAs};
+use super::config_binary;
 use super::settings::EXPECTED_WINDOW;
 use crate::duration::{self, WrittenDuration};
 use crate::url;
@@ -13,27 +14,37 @@ use crate::url;
 /// A longer value is not quoted in an error.
 const MAX_QUOTED_BYTES: usize = 64;
 
-/// Has the fields of [`Config`] in the same order, which binary formats rely on.
+/// The fields of [`Config`], as they were written.
 #[derive(Deserialize)]
 #[serde(rename = "Config", deny_unknown_fields, expecting = "struct Config")]
 pub(super) struct ConfigFile {
-    url: String,
+    pub url: String,
     #[serde(default)]
-    password: Option<String>,
+    pub password: Option<String>,
     #[serde(default, deserialize_with = "read_duration")]
-    lease: Option<WrittenDuration>,
+    pub lease: Option<WrittenDuration>,
     #[serde(default, deserialize_with = "read_duration")]
-    unavailable_after: Option<WrittenDuration>,
+    pub unavailable_after: Option<WrittenDuration>,
     /// `Some(None)` if the key has no value.
     #[serde(default, deserialize_with = "read_present")]
-    namespace: Option<Option<String>>,
-    name: Option<String>,
+    pub namespace: Option<Option<String>>,
+    pub name: Option<String>,
     #[serde(default, deserialize_with = "read_replicas")]
-    replicas: Option<u8>,
+    pub replicas: Option<u8>,
     #[serde(default, deserialize_with = "read_flag")]
-    keep_free: bool,
+    pub keep_free: bool,
     #[serde(default, deserialize_with = "read_window")]
-    min_cache_window: Option<u32>,
+    pub min_cache_window: Option<u32>,
+}
+
+impl<'de> Deserialize<'de> for Config {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let file = match input.is_human_readable() {
+            true => ConfigFile::deserialize(input)?,
+            false => config_binary::read(input)?,
+        };
+        Ok(file.into())
+    }
 }
 
 impl From<ConfigFile> for Config {
@@ -62,9 +73,7 @@ fn read_present<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Option<Str
 }
 
 fn read_duration<'de, D: Deserializer<'de>>(input: D) -> Result<Option<WrittenDuration>, D::Error> {
-    let text = Option::<Scalar>::deserialize(input)?;
-    text.map(|it| it.parse("duration", duration::EXPECTED, WrittenDuration::parse))
-        .transpose()
+    Option::<Scalar>::deserialize(input)?.map(|it| it.duration()).transpose()
 }
 
 fn read_replicas<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u8>, D::Error> {
@@ -97,19 +106,14 @@ fn read_window<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Er
     text.map(|it| it.parse("min_cache_window", EXPECTED_WINDOW, parse)).transpose()
 }
 
-pub fn write_window<S: Serializer>(requests: &Option<u32>, output: S) -> Result<S::Ok, S::Error> {
-    if !output.is_human_readable() {
-        return Err(ser::Error::custom(
-            "a binary format cannot store `min_cache_window` (set it in the URL)",
-        ));
-    }
-    requests.serialize(output)
-}
-
 /// The text of a string, a number or a boolean.
-struct Scalar(String);
+pub struct Scalar(pub String);
 
 impl Scalar {
+    pub fn duration<E: de::Error>(&self) -> Result<WrittenDuration, E> {
+        self.parse("duration", duration::EXPECTED, WrittenDuration::parse)
+    }
+
     fn parse<T, E: de::Error>(
         &self,
         what: &str,

@@ -6,6 +6,7 @@
 #[doc(hidden)]
 pub mod cli_support;
 mod config;
+mod config_binary;
 mod config_file;
 mod connect;
 mod faults;

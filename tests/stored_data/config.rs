@@ -56,18 +56,21 @@ fn from_bincode(digits: &str) -> Result<Config> {
 }
 
 #[test]
-fn binary_format_opens_from_format_3() -> Result<()> {
-    for format in [3, 10, 11] {
+fn binary_form_of_every_format_opens() -> Result<()> {
+    for format in [2, 3, 10, 11] {
         assert_has_every_setting(&from_bincode(&read(format)?.bincode)?, format);
     }
     Ok(())
 }
 
-/// Format 2 has no `password`, and a binary format cannot show which field is missing.
+/// A password that is not set is left out, so the `None` after the URL is the lease.
 #[test]
-fn binary_format_without_a_password_field_is_not_misread() -> Result<()> {
-    let result = from_bincode(&read(2)?.bincode);
-    assert!(result.is_err(), "{result:?}");
+fn binary_form_without_any_setting_opens() -> Result<()> {
+    let url = "0900000000000000 6d656d6f72793a2f2f".replace(' ', "");
+    assert_eq!(
+        from_bincode(&(url + &"00".repeat(6)))?,
+        Config::new("memory://")
+    );
     Ok(())
 }
 
