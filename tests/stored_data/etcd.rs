@@ -1,6 +1,6 @@
 //! The keys of etcd. Its tokens come from revisions, so no key may precede its original revision.
 
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -76,10 +76,10 @@ fn load(fixture: &Fixture<Store>, server: &Service) -> Result<()> {
     };
     let mut leases = HashMap::from([(None, 0)]);
     for key in &fixture.server.keys {
-        if !leases.contains_key(&key.lease) {
+        if let Entry::Vacant(lease) = leases.entry(key.lease) {
             let ttl = key.ttl_s.context("a lease has no TTL")?.to_string();
             let reply = loader.etcdctl(&["lease", "grant", &ttl], "")?;
-            leases.insert(key.lease, reply["ID"].as_i64().context("no lease")?);
+            lease.insert(reply["ID"].as_i64().context("no lease")?);
         }
         let mut value = key.value.clone();
         if key.key.ends_with(":until") {
