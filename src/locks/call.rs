@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::guard::Guard;
 use super::held::Held;
 use super::lock::{Lock, MAX_WAIT};
-use super::scoped::Outcome;
+use super::scoped::{Outcome, Unstarted};
 use super::work::ProveFirst;
 use crate::error::{LockError, WithError};
 use crate::protocol::{TicketId, TicketInfo};
@@ -232,10 +232,12 @@ impl Guard {
         E: From<LockError>,
     {
         let proof = ProveFirst::<Fut>::default();
+        let unstarted = Unstarted { work, guard: self };
         async move {
             let _proof = proof;
-            let name = self.shared_name();
-            flatten(self.with(work).await, &name)
+            let _ = &unstarted;
+            let name = unstarted.guard.shared_name();
+            flatten(unstarted.guard.with(unstarted.work).await, &name)
         }
     }
 

@@ -30,6 +30,13 @@ pub(super) struct Scope {
     guard: Guard,
 }
 
+/// What the future of a guard's method owns until its first poll. The fields are dropped in this order, so
+/// the `async` block must capture the whole struct, and not each field.
+pub(super) struct Unstarted<F> {
+    pub work: F,
+    pub guard: Guard,
+}
+
 /// How a call has ended. Each public method converts this to its own result.
 pub(super) enum Outcome<'a, T> {
     /// The lock was acquired under `name`, and has since been released, kept or lost.
@@ -225,14 +232,16 @@ impl Guard {
         Fut: Future,
     {
         let proof = ProveFirst::<Fut>::default();
+        let unstarted = Unstarted { work, guard: self };
         async move {
             let _proof = proof;
-            if let Some(reason) = self.loss_reason() {
+            let _ = &unstarted;
+            if let Some(reason) = unstarted.guard.loss_reason() {
                 let output = None;
                 return Err(WithError::Lost { reason, output });
             }
-            let mut scope = Scope::new(self, CallStack::current());
-            let run = scope.run(work);
+            let mut scope = Scope::new(unstarted.guard, CallStack::current());
+            let run = scope.run(unstarted.work);
             run.await
         }
     }
@@ -263,9 +272,15 @@ impl Guard {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn run<F: IntoFuture>(self, work: F) -> Result<F::Output, LockError> {
-        // The scope must own the future, so that it drops cancelled work before it releases the lock.
-        Ok(self.with(|_| work.into_future()).await?)
+    pub fn run<F: IntoFuture>(self, work: F) -> impl Future<Output = Result<F::Output, LockError>> {
+        let proof = ProveFirst::<F>::default();
+        let unstarted = Unstarted { work, guard: self };
+        async move {
+            let _proof = proof;
+            let _ = &unstarted;
+            // The scope must own the future, so that it drops cancelled work before it releases the lock.
+            Ok(unstarted.guard.with(|_| unstarted.work.into_future()).await?)
+        }
     }
 }
 

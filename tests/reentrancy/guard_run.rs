@@ -50,6 +50,29 @@ async fn cancelled_work_is_dropped_before_the_release() -> Result {
     Ok(())
 }
 
+/// The work can own a future that has already run under the guard.
+#[tokio::test(start_paused = true)]
+async fn unpolled_work_is_dropped_before_the_release() -> Result {
+    let [client] = clients().await;
+    for method in ["run", "with", "call"] {
+        let guard = client.lock(method).await?;
+        let mut next = client.lock(method).lock().boxed();
+        assert!(poll_once(&mut next).await.is_pending());
+        let cleanup = Cleanup(&mut next);
+        let work = async move {
+            drop(cleanup);
+            anyhow::Ok(())
+        };
+        match method {
+            "run" => drop(guard.run(work)),
+            "with" => drop(guard.with(|_| work)),
+            _ => drop(guard.call(|_| work)),
+        }
+        assert!(matches!(poll_once(&mut next).await, Poll::Ready(Ok(_))));
+    }
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn question_mark_converts_a_loss() -> Result {
     #[derive(Debug, PartialEq, thiserror::Error)]
