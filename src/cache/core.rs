@@ -301,7 +301,7 @@ impl<T> Core<T> {
         if Owner::current().is_some() {
             return None;
         }
-        if CallStack::is_in_transaction() && transaction::is_invalidated(&self.locks.entry(key)) {
+        if CallStack::is_in_transaction() && self.is_invalidated_by_transaction(key) {
             return None;
         }
         let hit = self.store.find(key, |entry| {
@@ -313,6 +313,13 @@ impl<T> Core<T> {
         })?;
         self.metrics.hit();
         Some(hit)
+    }
+
+    /// Not inlined, so that [`hit`](Self::hit) stays small enough to be.
+    #[cold]
+    #[inline(never)]
+    fn is_invalidated_by_transaction(&self, key: &str) -> bool {
+        transaction::is_invalidated(&self.locks.entry(key))
     }
 
     pub fn valid_value(&self, options: &Options, key: &str) -> Option<Arc<T>> {

@@ -82,7 +82,6 @@ impl Lock {
 }
 
 /// Returns whether the running transaction has invalidated this key. Its work must then miss it.
-#[cold]
 pub fn is_invalidated(key: &LockEntry) -> bool {
     Invalidations::current().is_some_and(|invalidations| {
         let batches = invalidations.batches.lock_unpoisoned();
