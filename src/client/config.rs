@@ -33,7 +33,7 @@ pub struct Config {
     /// The backend's URL. It may contain a password, so `Debug` omits it; `Serialize` does not.
     pub url: String,
     /// Overrides the URL's password, and needs no percent-encoding. `Debug` omits it; `Serialize`
-    /// does not.
+    /// does not. Binary formats cannot store a password that is a duration, such as `30s`.
     #[serde(
         skip_serializing_if = "Option::is_none",
         serialize_with = "write_password"

@@ -1,8 +1,9 @@
 //! Removes what `.env` files, secret files and copying add to a URL.
 //!
-//! Quotes, line endings, a byte order mark and whitespace around a URL are ignored. The exception is whitespace
-//! after a ZooKeeper path, which is kept so that the parser refuses the URL. A client of 0.1.13 takes it for
-//! a part of the path, so trimming it would silently select other locks and fenced values than that client's.
+//! Quotes, line endings, a byte order mark and whitespace around a URL are ignored. The exception is
+//! whitespace after the path of a `zookeeper://` URL that needs no other cleaning. A client of 0.1.13 takes
+//! that for a part of the path, so trimming it would silently select other locks and fenced values than that
+//! client's. It is kept, and the parser refuses the URL.
 
 use super::scheme::{BackendKind, Topology, Transport};
 

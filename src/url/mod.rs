@@ -26,7 +26,7 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 #[cfg(feature = "network")]
 pub use address::Address;
@@ -137,11 +137,13 @@ impl Url {
             ));
         }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-        if path.ends_with(char::is_whitespace) {
-            return Err(ConnectError::invalid(
-                "the URL's path ends in whitespace, such as a file's line break (remove it; if running \
-                 clients use that path, write a line break as %0A and a space as %20)",
-            ));
+        let whitespace = &path[path.trim_end().len()..];
+        if !whitespace.is_empty() {
+            return Err(ConnectError::invalid(format!(
+                "the URL's path ends in whitespace, such as a file's line break (remove it, or write it \
+                 as {} to keep the path of running clients that have it too)",
+                utf8_percent_encode(whitespace, NON_ALPHANUMERIC)
+            )));
         }
         let (credentials, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));

@@ -100,6 +100,7 @@ fn ignores_what_copying_adds() {
         "memory://a",
         "redis-sentinel://h/g?sentinel_password=a",
         "zookeeper://h",
+        "zookeepers://h/a",
         "zookeeper://h/a?lease=5s",
     ] {
         for form in [
@@ -120,15 +121,24 @@ fn ignores_what_copying_adds() {
 
 #[test]
 fn refuses_whitespace_after_a_zookeeper_path() {
-    for ending in ["\n", "\r\n", " ", "\t"] {
+    for (ending, encoded) in [
+        ("\n", "%0A"),
+        ("\r\n", "%0D%0A"),
+        (" ", "%20"),
+        ("\t", "%09"),
+    ] {
         let url = format!("zookeeper://h/a{ending}");
         // The CLI appends its options to the cleaned URL.
         for url in [clean(&url) + "?lease=5s", url] {
             let error = Url::parse(&url).err().expect(&url).to_string();
-            assert!(error.contains("ends in whitespace"), "{error}");
+            assert!(
+                error.contains(&format!("write it as {encoded} ")),
+                "{error}"
+            );
         }
+        let kept = Url::parse(&format!("zookeeper://h/a{encoded}")).unwrap();
+        assert_eq!(kept.path, [format!("a{ending}")]);
     }
-    assert_eq!(Url::parse("zookeeper://h/a%0A").unwrap().path, ["a\n"]);
 }
 
 #[test]

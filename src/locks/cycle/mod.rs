@@ -24,8 +24,8 @@
 //! # What is missed
 //!
 //! Some waits take no part: those under a bare guard, on behalf of a caller in another process, for a
-//! semaphore or for any one of several locks, in a client without contention events, and in older
-//! clients. A lookup's probe also ends at the read lock of a load, so a cycle through that lasts until
+//! semaphore or for any one of several locks, and in a client without contention events.
+//! A lookup's probe also ends at the read lock of a load, so a cycle through that lasts until
 //! the load's limit or the lookup's deadline.
 //!
 //! A multi-lock within many awaited locks reports only its first waits, which can hide a cycle too.
