@@ -295,6 +295,7 @@ impl<T> Core<T> {
         }
     }
 
+    #[inline]
     pub fn hit(&self, options: &Options, key: &str) -> Option<Hit<T>> {
         // The current owner may be halfway through a write, even in another client, and must then
         // see its own changes.

@@ -27,6 +27,7 @@ use crate::locks::work::{boxed, take};
 impl<T> Core<T> {
     /// The first half of `get`. A handle joins the two itself, because a future around both would
     /// copy the load, and count towards the compiler's recursion limit.
+    #[inline]
     pub fn get_hit(self: &Arc<Self>, options: &Options, key: &str) -> Option<Arc<T>> {
         self.sweep_unless_started();
         Some(self.hit(options, key)?.value)
