@@ -187,6 +187,8 @@ async fn error_for_a_missing_table_has_its_statement() -> Result<()> {
         let touch = || world.a.client.lock("a").transaction(&pool, async |_| anyhow::Ok(()));
         let result = touch().await;
         assert_refused(&result, "cannot use the fence's table");
+        let message = lock_error(&result).to_string();
+        assert!(!message.contains("creating a new object"), "{message}");
         let message = result.unwrap_err().to_string();
         let create = message.split('`').nth(1).unwrap();
         world.sql(format!("DROP TABLE IF EXISTS {table}; {create}")).await?;
