@@ -10,8 +10,8 @@ use sqlx::query_scalar;
 use support::time::with_timeout;
 
 use crate::fixture::{
-    Claim, SECOND, World, assert_refused, assert_rolled_back, assert_unexplained, increment, sql,
-    until,
+    Claim, SECOND, World, assert_refused, assert_rolled_back, assert_unexplained, increment,
+    lock_error, sql, until,
 };
 use crate::library::{HAS_SQLSTATE, Tx};
 
