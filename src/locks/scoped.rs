@@ -249,7 +249,7 @@ impl Guard {
     /// Runs a future under the lock, and then releases the lock. If the lock is lost first, `work` is
     /// cancelled.
     ///
-    /// As in [`with`](Self::with), code that `work` awaits [re-enters](Lock::call#re-entry) the lock.
+    /// As in [`with`](Self::with), code that `work` awaits [re-enters](Lock#re-entry) the lock.
     ///
     /// # Errors
     ///
