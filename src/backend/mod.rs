@@ -55,6 +55,9 @@ use crate::protocol::BackendHandle;
 use crate::url::{BackendKind, Url};
 use crate::{clock, runtime};
 
+/// An ID ends its client's channel name, so a wildcard subscribes to all channels.
+const OBSERVER_ID: &str = "*";
+
 impl BackendKind {
     /// Opens the backend. Connection failures are reported by its first request.
     pub fn open(
@@ -161,8 +164,7 @@ impl BackendKind {
                 "a cluster does not report the handoffs of other clients",
             ));
         }
-        // The ID ends the client's channel name, so a wildcard subscribes to all channels.
-        options.client_id = "*".to_owned();
+        (options.client_id, options.is_secondary) = (OBSERVER_ID.to_owned(), true);
         self.open(url, &options)
     }
 }

@@ -18,6 +18,9 @@ pub struct BackendOptions {
     pub replicas: u8,
     /// Whether a request fails as soon as a connection is refused, without waiting for a reconnect.
     pub fails_if_refused: bool,
+    /// Whether the connection only inspects the server, or stands in for a client that is already
+    /// running. No eviction policy is then a reason to refuse it.
+    pub is_secondary: bool,
 }
 
 #[cfg(test)]
@@ -30,6 +33,7 @@ impl BackendOptions {
             password: url.password.clone().map(PasswordSource::Url),
             replicas: 0,
             fails_if_refused: false,
+            is_secondary: false,
         }
     }
 }

@@ -355,6 +355,8 @@ impl Connect {
                 Err(error) if may_give_up(&error) && *is_down.get_or_init(is_refused).await => {
                     Ok(Err(error))
                 }
+                // Listings need not wait for the holders.
+                Err(error) if error.is_recovering() && settings.backend.is_secondary => Ok(Ok(())),
                 result => result.map(Ok),
             }
         };

@@ -39,6 +39,8 @@ pub struct Options {
     pub min_cache_window: Option<u32>,
     /// Whether connecting ends as soon as every host has refused a connection.
     pub fails_if_refused: bool,
+    /// Whether the client is a tool that only inspects the server.
+    pub only_inspects: bool,
 }
 
 pub enum PasswordSetting {
@@ -103,6 +105,7 @@ impl Options {
                 None => url.password.clone().map(PasswordSource::Url),
             },
             fails_if_refused: self.fails_if_refused,
+            is_secondary: self.only_inspects,
             replicas: replicas.unwrap_or(0),
         };
         Ok(Settings {
@@ -132,7 +135,7 @@ impl Settings {
             // A Redis connection runs on the client's runtime, so this needs one of its own.
             let (kind, url, mut options) = (self.kind, self.url.clone(), self.backend.clone());
             options.client_id += ".standby";
-            options.fails_if_refused = true;
+            (options.fails_if_refused, options.is_secondary) = (true, true);
             let open = move || Some(kind.open(url.clone(), &options).ok()?.backend);
             return Some(Arc::new(open));
         }

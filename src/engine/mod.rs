@@ -67,6 +67,7 @@ pub use reentry::part::{GuardPart, Release};
 pub use reentry::runner::{PollCheck, Runner};
 pub use reentry::view::GuardView;
 pub use session::link::handshake::handshake_in_background;
+pub use session::recovery::IfMissing;
 pub use session::renewal::{renew_entries, renew_one};
 pub use session::retry::RETRY_DELAY;
 pub use session::shutdown::exit::release_unused;

@@ -7,13 +7,13 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::Check;
 use super::capabilities::{Capabilities, Feature};
 use super::error::Result;
 use super::inspect::{LockInfo, TicketInfo};
 use super::pending::PendingReply;
 use super::reply::{Event, Reply};
 use super::request::{Operation, Request};
+use super::{Check, Claim};
 use crate::clock::{self, Clock};
 
 /// An opened backend and the stream of its events.
@@ -94,6 +94,12 @@ pub trait Backend: Send + Sync + 'static {
         join_all(requests.iter().map(|request| self.call(Operation::Renew, request))).await
     }
 
+    /// Renews a hold after [`Event::DataLost`], and restores it if the server has lost it. Replies
+    /// `NotHeld` if the hold had ended, or the client is too late.
+    async fn reclaim(&self, claim: &Claim) -> Result<Reply> {
+        self.call(Operation::Renew, &claim.request).await
+    }
+
     /// Atomically acquires several uncontended locks under one token, or replies `Busy` and changes
     /// nothing. The requests differ only in lock and ticket.
     ///
@@ -134,6 +140,12 @@ pub trait Backend: Send + Sync + 'static {
     /// `fail_fast` depends on this.
     fn is_reachable(&self, name: &str) -> bool {
         self.accepts_requests_for(name)
+    }
+
+    /// Returns whether the server that stores `name` is connected, but still waits for its holders
+    /// after [`Event::DataLost`].
+    fn is_recovering(&self, _name: &str) -> bool {
+        false
     }
 
     /// Checks connectivity and permissions by revoking a ticket that does not exist.

@@ -39,6 +39,8 @@ pub enum Cause {
     NotConnectedYet,
     /// No server listens at the address.
     ConnectionRefused,
+    /// The server may have lost its data, and waits for its holders. That is a delay, and no outage.
+    Recovering,
 
     /// Redis requires a password, and got none.
     PasswordRequired,
@@ -100,6 +102,18 @@ impl BackendError {
     /// Returns the error of every call to a closed backend.
     pub fn closed() -> Self {
         Self::permanent("the client is closed").with_cause(Cause::Closed)
+    }
+
+    pub fn recovering() -> Self {
+        Self::transient(
+            "the server is new or may have lost data, so it grants nothing for up to 4 s, while \
+             holders reclaim their locks",
+        )
+        .with_cause(Cause::Recovering)
+    }
+
+    pub fn is_recovering(&self) -> bool {
+        *self.cause() == Cause::Recovering
     }
 
     /// Turns the failure to list a migrating lock into an empty listing. Without permission for

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::LostWrites;
+use super::{DataLoss, LostWrites};
 
 /// The outcome of an [`Operation`](super::Operation).
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -75,4 +75,8 @@ pub enum Event {
     Reconnected,
     /// The client has moved to another primary, which may lack the former one's latest changes.
     PrimaryChanged(LostWrites),
+    /// A server may have lost its data. Events are lost until it has recovered, which a
+    /// [`Reconnected`](Self::Reconnected) reports.
+    #[allow(dead_code, reason = "only Redis sends it")]
+    DataLost(DataLoss),
 }

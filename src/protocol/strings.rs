@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 pub struct Strings {
     text: String,
     /// Has room for a script call with one request.
-    ends: SmallVec<[usize; 9]>,
+    ends: SmallVec<[usize; 10]>,
 }
 
 impl Strings {
@@ -38,6 +38,11 @@ impl Strings {
     pub fn push_with(&mut self, write: impl FnOnce(&mut String)) {
         write(&mut self.text);
         self.ends.push(self.text.len());
+    }
+
+    pub fn pop(&mut self) {
+        self.ends.pop();
+        self.text.truncate(self.ends.last().copied().unwrap_or(0));
     }
 
     pub fn len(&self) -> usize {

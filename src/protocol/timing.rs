@@ -68,6 +68,9 @@ pub const MYSQL_HEARTBEATS_PER_TIMEOUT: u32 = 3;
 /// How long a queue waits for a fair waiter that is absent, or for those that it has lost.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
+/// How long a Redis server that may have lost its data grants nothing, so that holders can return.
+pub const GATE: Duration = Duration::from_secs(4);
+
 /// On Redis, a queue expires this long after the last request from any waiter.
 pub const QUEUE_TTL: Duration = Duration::from_secs(45);
 

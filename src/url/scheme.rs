@@ -109,7 +109,7 @@ impl BackendKind {
     pub fn redis_url_options(self) -> Vec<&'static str> {
         let mut options = Vec::new();
         if self.transport().is_some() {
-            options.extend(["db", "replicas"]);
+            options.extend(["allow_eviction", "db", "replicas"]);
         }
         if let Self::Redis(..) = self {
             options.extend(["polling", "token_scale"]);

@@ -5,6 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::advice::Advice;
+use super::epoch::Epochs;
+use super::eviction::Eviction;
 use super::exit::Exit;
 use super::polling::Polling;
 use super::token_scale::TokenScale;
@@ -56,6 +58,9 @@ pub struct ServerConfig {
     pub exit: Option<Exit>,
     pub policy: ConnectionPolicy,
     pub polling: Polling,
+    /// Not for Redlock, the Redisson format, or an observer.
+    pub epochs: Option<Arc<Epochs>>,
+    pub eviction: Arc<Eviction>,
     pub full_server_log: Arc<FullServerLog>,
     /// Whether the client has had a write lock, so that its health checks ask for offsets.
     pub has_written: Arc<AtomicBool>,
@@ -146,6 +151,8 @@ impl ServerConfig {
             exit: None,
             policy: ConnectionPolicy::for_lease(options.lease),
             polling: Polling::default(),
+            epochs: None,
+            eviction: Arc::new(Eviction::from_url(url, options)?),
             full_server_log: Arc::default(),
             has_written: Arc::default(),
             close_signal: CloseSignal::default(),

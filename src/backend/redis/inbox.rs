@@ -8,6 +8,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::connection::ConnectionEvent;
 use super::contended::{ContendedLocks, Delivery};
 use super::driver::Message;
+use super::eviction::Eviction;
 use super::keys::Keys;
 use super::token_scale::TokenScale;
 use crate::protocol::{Event, TOKENS_PER_GRANT, codec};
@@ -19,6 +20,7 @@ pub struct Inbox {
     pub token_floor: Arc<AtomicI64>,
     pub token_scale: TokenScale,
     pub replicas: u8,
+    pub eviction: Arc<Eviction>,
     /// Only on a cluster.
     pub contended: Option<Arc<ContendedLocks>>,
     pub events: UnboundedSender<Event>,
@@ -36,6 +38,10 @@ impl Inbox {
                 // The next server may not know the tokens that were issued from the current floor.
                 self.token_floor.fetch_add(TOKENS_PER_GRANT, Relaxed);
                 Event::Disconnected
+            }
+            ConnectionEvent::DataLost(loss) => {
+                self.token_floor.fetch_add(TOKENS_PER_GRANT, Relaxed);
+                Event::DataLost(loss)
             }
             ConnectionEvent::Message(message) => match self.decode(&message) {
                 Some(event) => event,
@@ -60,6 +66,7 @@ impl Inbox {
         if let Event::Granted { grant, .. } = &mut event {
             self.token_floor.fetch_max(grant.token + TOKENS_PER_GRANT, Relaxed);
             grant.token = self.token_scale.apply(grant.token);
+            grant.is_contended |= self.eviction.is_exposed();
             if self.replicas > 0 {
                 // The handoff may not be replicated yet. The engine confirms a lease this short
                 // before using it, and that request waits for the replicas.

@@ -54,6 +54,6 @@ async fn read(router: &Router, keys: &Keys, names: &[String]) -> Result<Vec<Stri
 }
 
 async fn run_script(router: &Router, keys: &[String]) -> Result<Vec<String>> {
-    let call = ScriptCall::new(&scripts::INSPECT, keys, &[]).via(Route::FollowFirstKey);
-    Ok(router.eval_boxed(&call).await?.to_vec())
+    let mut call = ScriptCall::new(&scripts::INSPECT, keys, &[]).via(Route::FollowFirstKey);
+    Ok(router.eval_boxed(&mut call).await?.to_vec())
 }

@@ -3,6 +3,7 @@
 use crate::protocol::{Request, Strings};
 
 const CLUSTER_SLOTS: u16 = 16384;
+const EPOCH_TAG: &str = "lockwright:epoch:";
 
 /// The names within one namespace.
 #[derive(Clone)]
@@ -86,6 +87,21 @@ impl Keys {
     #[allow(dead_code, reason = "used only by the CLI")]
     pub fn fenced_name(&self, key: &str) -> Option<String> {
         self.lock_name(key.strip_suffix(":fenced")?)
+    }
+
+    /// Returns the key of a server's epoch. On a cluster, `number` selects one of the node's slots.
+    pub fn epoch(&self, number: u32, identity: &str) -> String {
+        format!("{}:{{{EPOCH_TAG}{number}}}:{identity}", self.namespace)
+    }
+
+    /// Returns the `SCAN` pattern for all keys of the namespace.
+    pub fn glob(&self) -> String {
+        format!("{}:{{*", self.namespace)
+    }
+
+    /// Returns whether one of those keys is the hash of a lock or an epoch.
+    pub fn may_be_pinned(&self, key: &str) -> bool {
+        key.ends_with('}') || key.split_once('{').is_some_and(|(_, it)| it.starts_with(EPOCH_TAG))
     }
 
     /// Returns a client's pub/sub channel. The lock script derives the same name from the key and

@@ -46,14 +46,15 @@ impl ReceiptAccess {
 /// Deletes receipts in one call if the server allows it, and otherwise in a call each.
 pub async fn discard(router: &Router, keys: &Keys, requests: &[Request]) {
     if router.allows_multi_key_calls() {
-        match router.eval_boxed(&discard_call(keys, requests)).await {
+        match router.eval_boxed(&mut discard_call(keys, requests)).await {
             // One denied key, or a sharding proxy, fails the whole call.
             Err(BackendError::Permanent(_)) => {}
             Ok(_) | Err(BackendError::Transient(_)) => return,
         }
     }
-    let calls = Vec::from_iter(requests.iter().map(|it| discard_call(keys, slice::from_ref(it))));
-    join_all(calls.iter().map(|call| router.eval_boxed(call))).await;
+    let mut calls =
+        Vec::from_iter(requests.iter().map(|it| discard_call(keys, slice::from_ref(it))));
+    join_all(calls.iter_mut().map(|call| router.eval_boxed(call))).await;
 }
 
 fn discard_call(keys: &Keys, requests: &[Request]) -> ScriptCall {

@@ -59,7 +59,7 @@ impl Router {
 
     pub fn accepts_requests(&self) -> bool {
         match self {
-            Self::Single(connection) => connection.is_connected(),
+            Self::Single(connection) => connection.accepts_requests(),
             // It depends on the key, so a request is always worth trying.
             Self::Cluster(_) => true,
         }
@@ -70,7 +70,7 @@ impl Router {
     }
 
     /// Runs a script on the server that stores its first key.
-    pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
+    pub async fn eval(&self, call: &mut ScriptCall) -> Result<Strings> {
         match self {
             Self::Single(connection) => connection.eval(call).await,
             // Boxed to keep the future of a call to a single server small.
@@ -79,7 +79,7 @@ impl Router {
     }
 
     /// Like [`eval`](Self::eval), for the calls that neither acquire nor release.
-    pub fn eval_boxed<'a>(&'a self, call: &'a ScriptCall) -> BoxFuture<'a, Result<Strings>> {
+    pub fn eval_boxed<'a>(&'a self, call: &'a mut ScriptCall) -> BoxFuture<'a, Result<Strings>> {
         self.eval(call).boxed()
     }
 
@@ -118,10 +118,10 @@ impl Router {
         }
     }
 
-    pub fn is_connected_else_refresh(&self, key: &str) -> bool {
+    pub fn accepts_requests_else_refresh(&self, key: &str) -> bool {
         match self {
-            Self::Single(connection) => connection.is_connected(),
-            Self::Cluster(cluster) => cluster.is_connected_else_refresh(key),
+            Self::Single(connection) => connection.accepts_requests(),
+            Self::Cluster(cluster) => cluster.accepts_requests_else_refresh(key),
         }
     }
 
@@ -151,6 +151,6 @@ pub fn reachable_name(router: &Router, key_of: impl Fn(&str) -> String, client_i
     let random_name = || format!("{client_id}-{:08x}", fastrand::u32(..));
     std::iter::repeat_with(random_name)
         .take(MAX_CANDIDATES)
-        .find(|name| router.is_connected_else_refresh(&key_of(name)))
+        .find(|name| router.accepts_requests_else_refresh(&key_of(name)))
         .unwrap_or_else(random_name)
 }

@@ -4,6 +4,7 @@ use std::sync::{LazyLock, OnceLock};
 
 use sha1_smol::Sha1;
 
+use super::epoch::gate::Access;
 use super::lock_script::{self, LOCK_SCRIPT};
 use crate::protocol::Strings;
 
@@ -12,6 +13,8 @@ pub static LOCK: Script = Script::new(LOCK_SCRIPT);
 pub static INSPECT: Script = Script::new(include_str!("../../../lua/inspect.v2.lua"));
 pub static FENCED: Script = Script::new(include_str!("../../../lua/fenced.v3.lua"));
 pub static DISCARD: Script = Script::new(include_str!("../../../lua/discard.v1.lua"));
+pub static EPOCH: Script = Script::new(include_str!("../../../lua/epoch.v1.lua"));
+pub static SWEEP: Script = Script::new(include_str!("../../../lua/sweep.v1.lua"));
 pub static REDISSON: Script = Script::new(concat!(
     include_str!("../../../lua/redisson/prelude.v4.lua"),
     include_str!("../../../lua/redisson/ids.v2.lua"),
@@ -33,12 +36,14 @@ pub static POLLING_LOCK: LazyLock<Script> = LazyLock::new(|| {
 pub static CLUSTER_LOCK: LazyLock<Script> =
     LazyLock::new(|| Script::new(lock_script::for_cluster(LOCK.source).leak()));
 
-pub static ALL: [&Script; 6] = [
+pub static ALL: [&Script; 8] = [
     &LOCK,
     &DETECT_SHARDING,
     &INSPECT,
     &FENCED,
     &DISCARD,
+    &EPOCH,
+    &SWEEP,
     &REDISSON,
 ];
 
@@ -77,6 +82,8 @@ pub struct ScriptCall {
     pub command: Strings,
     key_count: usize,
     pub route: Route,
+    /// Set for the lock script, whose calls pass the gate and end with its argument.
+    pub access: Option<Access>,
 }
 
 /// The position of `KEYS[1]` in the command.
@@ -112,6 +119,7 @@ impl ScriptCall {
             command,
             key_count,
             route: Route::Main,
+            access: None,
         }
     }
 
@@ -134,6 +142,7 @@ impl ScriptCall {
             command: start.chain(["1", self.first_key()]).chain(args).collect(),
             key_count: 1,
             route: self.route,
+            access: self.access,
         }
     }
 }
@@ -142,7 +151,7 @@ impl ScriptCall {
 mod tests {
     use super::*;
     use crate::protocol::timing::{
-        GRACE_PERIOD, HANDOFF_LEASE, HASH_TTL, LONG_LEASE, QUEUE_TTL, RELAXED_LIVENESS_LEASE,
+        GATE, GRACE_PERIOD, HANDOFF_LEASE, HASH_TTL, LONG_LEASE, QUEUE_TTL, RELAXED_LIVENESS_LEASE,
     };
     use crate::protocol::{ALL_PERMITS, TOKENS_PER_GRANT};
 
@@ -153,9 +162,6 @@ mod tests {
         a6c3ace9080926444809004cc77b612ca15a718d inspect.v2
         34eda372e05ab8619c396ccbf8bbe7861f292f03 probe.v2
         3ae47a598240efce7660b93b3645d2a7399939ec redisson.v4
-        ff972ba166a2ad5062a9b8937c3cfb4a18849990 lock.v9
-        99be273068668455b0d1f860b8b2fea571590151 lock.v9+cluster
-        59f40fb1d0a5c55286fd824e18455a2af0d9b760 lock.v9+polling
     ";
 
     /// Prints the line for [`RELEASED`] if this version has none yet.
@@ -178,10 +184,12 @@ mod tests {
         assert_unchanged(&format!("{lock}+cluster"), &CLUSTER_LOCK);
         assert_unchanged(&format!("{lock}+polling"), &POLLING_LOCK);
         assert_unchanged("discard.v1", &DISCARD);
+        assert_unchanged("epoch.v1", &EPOCH);
         assert_unchanged("fenced.v3", &FENCED);
         assert_unchanged("inspect.v2", &INSPECT);
         assert_unchanged("probe.v2", &DETECT_SHARDING);
         assert_unchanged("redisson.v4", &REDISSON);
+        assert_unchanged("sweep.v1", &SWEEP);
     }
 
     #[test]
@@ -195,6 +203,7 @@ mod tests {
         let expected = [
             format!("ALL_PERMITS = '{ALL_PERMITS}'"),
             format!("TOKENS_PER_GRANT = {TOKENS_PER_GRANT}"),
+            format!("GATE = {}", GATE.as_millis()),
             format!("GRACE_PERIOD = {}", GRACE_PERIOD.as_millis()),
             format!("HANDOFF_LEASE = {}", HANDOFF_LEASE.as_millis()),
             format!("HASH_TTL = {}", HASH_TTL.as_millis()),
@@ -211,6 +220,7 @@ mod tests {
                 "{definition}"
             );
         }
+        assert!(EPOCH.source.contains(&format!("\nlocal FULL_WAIT = {}\n", GATE.as_micros())));
         for expression in [
             format!("'relaxed' and {} or", RELAXED_LIVENESS_LEASE.as_millis()),
             format!("GRACE_PERIOD = math.min({}, ", GRACE_PERIOD.as_millis()),

@@ -29,6 +29,11 @@ impl TokenScale {
         stored.saturating_mul(self.0)
     }
 
+    /// The inverse of [`apply`](Self::apply), also for the tokens that a hold issues locally.
+    pub fn stored(self, token: i64) -> i64 {
+        token / self.0
+    }
+
     /// Converts a hint to the stored scale. It rounds up, so that a floor remains a floor.
     pub fn to_stored(self, hint: TokenHint) -> TokenHint {
         let divide = |token| (token + self.0 - 1) / self.0;

@@ -174,8 +174,8 @@ impl RedissonBackend {
     ) -> Result<Vec<String>> {
         let known_count = keys.len();
         for _ in 0..MAX_DECLARATION_ATTEMPTS {
-            let call = ScriptCall::new(&scripts::REDISSON, &keys, args).via(route);
-            let reply = self.router.eval(&call).await?.to_vec();
+            let mut call = ScriptCall::new(&scripts::REDISSON, &keys, args).via(route);
+            let reply = self.router.eval(&mut call).await?.to_vec();
             if reply.first().is_none_or(|line| line != "declare") {
                 return Ok(reply);
             }
@@ -260,7 +260,7 @@ impl Backend for RedissonBackend {
     }
 
     fn accepts_requests_for(&self, name: &str) -> bool {
-        self.router.is_connected_else_refresh(&self.keys.lock(name))
+        self.router.accepts_requests_else_refresh(&self.keys.lock(name))
     }
 
     fn close(&self) {
@@ -278,7 +278,9 @@ impl Backend for RedissonBackend {
     async fn ping(&self, client_id: &str) -> Result<()> {
         let name = reachable_name(&self.router, |name| self.keys.lock(name), client_id);
         let request = Request::for_ticket(&name, &format!("{client_id}:0"));
-        self.call(Operation::Revoke, &request).await.map(drop)
+        self.call(Operation::Revoke, &request).await?;
+        self.config.eviction.on_client_connected();
+        Ok(())
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
@@ -363,6 +365,8 @@ fn event_listener(subscriptions: Arc<Subscriptions>, events: UnboundedSender<Eve
         ConnectionEvent::Message(message) if is_duplicate(&message.payload) => {}
         // This format has no caches to invalidate.
         ConnectionEvent::PrimaryChanged(_) => {}
+        // It has no epochs either.
+        ConnectionEvent::DataLost(_) => {}
         ConnectionEvent::Message(message) => {
             subscriptions.wake(&message.channel);
             // The client's own channel carries only revocations, which need no lock name.

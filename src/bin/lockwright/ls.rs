@@ -40,7 +40,7 @@ pub struct Ls {
 
 impl Ls {
     pub async fn execute(self, url: &str, format: Format) -> Result<exit::Code> {
-        let client = Client::connect(url).await?;
+        let client = lockwright::cli_support::inspecting(Client::connect(url)).await?;
         let analyzer = &mut Analyzer::default();
         if self.watch {
             loop {

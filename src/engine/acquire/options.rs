@@ -36,7 +36,7 @@
 //! |---|---|---|
 //! | Set it | `Session::register` | [`session/mod.rs`](../session/mod.rs) |
 //! | Encode it | `encode_request` | [`protocol/codec.rs`](../../protocol/codec.rs) |
-//! | Check the fast path, which reads the terms at fixed offsets |  | [`lua/lock.v9/fast/lone.lua`](../../../lua/lock.v9/fast/lone.lua) |
+//! | Check the fast path, which reads the terms at fixed offsets |  | [`lua/lock.v10/fast/lone.lua`](../../../lua/lock.v10/fast/lone.lua) |
 //!
 //! Add a case to `tests/conformance`, and the option to the generator in
 //! `simulation/tests/session/whole_client`.

@@ -144,7 +144,9 @@ impl Waiters {
     pub fn record<T>(&self, sent_at: Instant, result: &Result<T>) {
         let mut outage = self.outage.lock_unpoisoned();
         let first_sent_at = outage.take().map_or(sent_at, |outage| outage.first_sent_at);
-        if let Err(error @ BackendError::Transient(_)) = result {
+        if let Err(error @ BackendError::Transient(_)) = result
+            && !error.is_recovering()
+        {
             *outage = Some(Box::new(Outage {
                 first_sent_at,
                 last_sent_at: sent_at,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
-use super::Session;
 use super::release::{deferred, yield_to_waiter};
 use super::renewal::{renew, renew_entries};
 use super::ticket::Ticket;
+use super::{Session, recovery};
 use crate::protocol::{Event, Operation, Request};
 use crate::telemetry;
 
@@ -68,6 +68,10 @@ fn handle_event(session: Arc<Session>, event: Event) {
         }
         Event::Unreachable => session.link.on_disconnected(),
         Event::PrimaryChanged(lost) => session.waiting.observer.on_primary_changed(&session, lost),
+        Event::DataLost(loss) => {
+            session.link.on_disconnected();
+            recovery::start(&session, loss);
+        }
         Event::Reconnected => {
             session.failures.reconnected();
             session.link.on_reconnected();

@@ -135,6 +135,8 @@ async fn renew_batch(
         ticket.end_renewal();
         match reply {
             Ok(reply) => apply_renewal(session, ticket, reply, sent_at),
+            // The hold is about to be reclaimed.
+            Err(error) if error.is_recovering() => {}
             // The next pass retries, until the lease expires.
             Err(error) if ticket.is_held() && ticket.volume().is_none() => {
                 let lock = &ticket.request.lock;

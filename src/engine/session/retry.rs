@@ -11,14 +11,20 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Repeats an idempotent `call` while it fails with a transient error, for up to `limit`. `pause`
 /// returns how long to wait after such an error, or `None` to give up early.
+///
+/// A server that waits for its holders is up, so the time counts from its last such reply.
 pub async fn retry_transient<T, F: Future<Output = Result<T>>>(
     limit: Duration,
     mut pause: impl FnMut(&BackendError) -> Option<Duration>,
     call: impl Fn() -> F,
 ) -> Result<T> {
-    let started = Instant::now();
+    let mut started = Instant::now();
     loop {
         match call().await {
+            Err(error) if error.is_recovering() => {
+                sleep(pause(&error).ok_or(error)?).await;
+                started = Instant::now();
+            }
             Err(error @ BackendError::Transient(_)) if started.elapsed() < limit => {
                 sleep(pause(&error).ok_or(error)?).await;
             }

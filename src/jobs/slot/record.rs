@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::time::SlotTime;
-use crate::engine::Session;
+use crate::engine::{IfMissing, Session};
 use crate::error::LockError;
 use crate::locks::Fenced;
 use crate::protocol::FencedWrite;
@@ -19,12 +19,27 @@ const DELETED: &str = "completed 00";
 pub struct SlotRecord {
     session: Arc<Session>,
     name: String,
+    if_missing: IfMissing,
 }
 
 impl SlotRecord {
     pub(crate) fn new(session: Arc<Session>, job: &str) -> Self {
         let name = format!("{job}{SUFFIX}");
-        Self { session, name }
+        Self::named(session, name)
+    }
+
+    fn named(session: Arc<Session>, name: String) -> Self {
+        let if_missing = IfMissing::Leave;
+        Self {
+            session,
+            name,
+            if_missing,
+        }
+    }
+
+    /// Makes the client restore what this writes, even if the server loses the record altogether.
+    pub(super) fn restore_if_missing(&mut self) {
+        self.if_missing = IfMissing::Restore;
     }
 
     pub(super) fn name(&self) -> &str {
@@ -49,7 +64,10 @@ impl SlotRecord {
         let (name, text) = (&self.name, &format!("completed {}", slot.0));
         let write = self.session.with_retry(|backend| backend.write_record(name, token, text));
         match write.await? {
-            FencedWrite::Written => Ok(()),
+            FencedWrite::Written => {
+                self.session.recovery.on_recorded(name, token, text, self.if_missing);
+                Ok(())
+            }
             FencedWrite::Stale => Err(LockError::Lost),
         }
     }
@@ -83,8 +101,7 @@ impl SlotRecord {
             vec![pattern]
         };
         let read = |name: String| async move {
-            let session = session.clone();
-            let record = Self { session, name };
+            let record = Self::named(session.clone(), name);
             // An application's own value can have such a name too.
             let slot = record.read_text().await?.as_deref().and_then(parse);
             Ok(record.name.strip_suffix(SUFFIX).map(str::to_owned).zip(slot))

@@ -4,11 +4,13 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
 
 use crate::protocol::timing::LONG_LEASE;
 use crate::protocol::{Operation, Request, Strings, codec};
 
 const GROUP_SEPARATOR: &str = "";
+pub const RECLAIM: &str = "reclaim";
 
 /// Chooses the script's name for an operation.
 ///
@@ -109,6 +111,14 @@ pub fn write_arguments<'a>(items: impl IntoIterator<Item = Item<'a>>, arguments:
         arguments.push_with(|text| codec::encode_request(item.request, text));
         arguments.push_integer(item.token_floor);
     }
+}
+
+/// Appends `ARGV` for the reclaim of a hold that has the stored `token`, and was granted `age` ago.
+pub fn write_reclaim(request: &Request, token: i64, age: Duration, arguments: &mut Strings) {
+    arguments.push(RECLAIM);
+    arguments.push(&request.ticket);
+    arguments.push_with(|text| codec::encode_request(request, text));
+    arguments.push(&format!("{token} {}", age.as_millis()));
 }
 
 /// Moves acquires to the front of a batch, but never past another request on the same lock.

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use super::encode::{self, Item, OperationNames};
 use crate::backend::policy::ConnectionPolicy;
-use crate::backend::redis::connection::UNREPLICATED;
+use crate::backend::redis::connection::{CLOSED, UNREPLICATED};
+use crate::backend::redis::epoch::gate::Access;
 use crate::backend::redis::error::{classify_caught, explain_foreign_data};
+use crate::backend::redis::eviction::Eviction;
 use crate::backend::redis::keys::{Keys, hash_slot};
 use crate::backend::redis::polling::Polling;
 use crate::backend::redis::receipts::ReceiptAccess;
@@ -22,6 +25,7 @@ use crate::protocol::{
 
 /// Enough for the keys and the ticket, with typical names.
 const BYTES_PER_REQUEST: usize = 192;
+const EPOCH_BYTES: usize = 80;
 
 pub type Replies = SmallVec<[Result<Reply>; 1]>;
 
@@ -31,6 +35,11 @@ pub enum LockCommand {
     Apply(Operation),
     /// Has a single reply, and cannot share a call with other commands.
     AcquireAll,
+    /// Cannot share a call either. The token is the holder's.
+    Reclaim {
+        token: i64,
+        age: Duration,
+    },
 }
 
 impl LockCommand {
@@ -47,8 +56,15 @@ impl LockCommand {
                     | Operation::Keep
                     | Operation::PrepareDetach
                     | Operation::Detach
-            )
+            ) | Self::Reclaim { .. }
         )
+    }
+
+    fn access(self) -> Access {
+        match self {
+            Self::Apply(Operation::Renew) | Self::Reclaim { .. } => Access::Holder,
+            _ => Access::Rival,
+        }
     }
 }
 
@@ -61,6 +77,7 @@ pub struct Executor {
     pub token_floor: Arc<AtomicI64>,
     pub token_scale: TokenScale,
     pub polling: Polling,
+    pub eviction: Arc<Eviction>,
     pub policy: ConnectionPolicy,
     pub receipts: ReceiptAccess,
 }
@@ -71,19 +88,21 @@ impl Executor {
         (!self.router.allows_multi_key_calls()).then(|| hash_slot(&self.keys.lock(lock)))
     }
 
-    /// Returns whether a call for this lock would be sent without waiting for a connection.
+    /// Returns whether a call for this lock would be sent without waiting for a connection or its gate.
     pub(super) fn is_connected(&self, lock: &str) -> bool {
         match &*self.router {
-            Router::Single(connection) => connection.is_connected(),
-            Router::Cluster(cluster) => cluster.is_connected_else_refresh(&self.keys.lock(lock)),
+            Router::Single(connection) => connection.accepts_requests(),
+            Router::Cluster(cluster) => {
+                cluster.accepts_requests_else_refresh(&self.keys.lock(lock))
+            }
         }
     }
 
     /// Sends at least one request on the first poll. The outer error is that of the whole call.
     pub(super) async fn run(&self, requests: &[(LockCommand, &Request)]) -> Result<Replies> {
         let client_floor = self.token_floor.load(Relaxed);
-        let call = self.encode(requests, client_floor);
-        let lines = self.router.eval(&call).await;
+        let mut call = self.encode(requests, client_floor);
+        let lines = self.router.eval(&mut call).await;
         // In a batch, the denied key can be that of another request.
         if matches!(requests, [(command, _)] if command.writes_receipt()) {
             self.receipts.record(&lines);
@@ -92,7 +111,7 @@ impl Executor {
 
         let expected = match requests[0].0 {
             LockCommand::Apply(_) => requests.len(),
-            LockCommand::AcquireAll => 1,
+            LockCommand::AcquireAll | LockCommand::Reclaim { .. } => 1,
         };
         if lines.len() != expected {
             return Err(codec::unexpected_reply(&lines.to_vec().join(", ")));
@@ -108,8 +127,8 @@ impl Executor {
         let with_receipt = requests.iter().filter(|(command, _)| command.writes_receipt());
         let receipts = with_receipt.clone().count();
         let key_count = 2 * count + receipts;
-        let bytes = (count + receipts + 1) * BYTES_PER_REQUEST;
-        let buffer = Strings::with_capacity(key_count + count + 6, bytes);
+        let bytes = (count + receipts + 1) * BYTES_PER_REQUEST + EPOCH_BYTES;
+        let buffer = Strings::with_capacity(key_count + count + 7, bytes);
         let mut call = ScriptCall::start(self.polling.select(&scripts::LOCK), key_count, buffer);
         for (_, request) in requests {
             self.keys.write_lock_and_queue(&request.lock, &mut call.command);
@@ -118,7 +137,19 @@ impl Executor {
             call.command.push_with(|key| self.keys.write_receipt(request, key));
         }
         let item = |&(command, request)| self.item(command, request, client_floor);
-        encode::write_arguments(requests.iter().map(item), &mut call.command);
+        match requests {
+            [(LockCommand::Reclaim { token, age }, request)] => {
+                let token = self.token_scale.stored(*token);
+                encode::write_reclaim(request, token, *age, &mut call.command);
+            }
+            _ => encode::write_arguments(requests.iter().map(item), &mut call.command),
+        }
+        let is_for_holder = requests.iter().all(|(command, _)| command.access() == Access::Holder);
+        call.access = Some(if is_for_holder {
+            Access::Holder
+        } else {
+            Access::Rival
+        });
         if matches!(requests, [(command, _)] if command.needs_only_the_hold()) {
             call.route = Route::FollowFirstKey;
         }
@@ -132,6 +163,7 @@ impl Executor {
             operation: match command {
                 LockCommand::Apply(operation) => self.names.name(operation, request),
                 LockCommand::AcquireAll => "all",
+                LockCommand::Reclaim { .. } => encode::RECLAIM,
             },
             request,
             token_floor: if let Some(since) = request.since {
@@ -154,6 +186,9 @@ impl Executor {
         if let Some(reason) = line.strip_prefix(UNREPLICATED) {
             return Err(BackendError::transient(reason));
         }
+        if line == CLOSED {
+            return Err(BackendError::recovering());
+        }
         if let Some(limit) = line.strip_prefix("full ") {
             return Err(BackendError::permanent(format!(
                 "lock {lock:?} has reached the limit of {limit} holders \
@@ -164,6 +199,7 @@ impl Executor {
         let operation = match command {
             LockCommand::Apply(operation) => operation,
             LockCommand::AcquireAll => Operation::TryAcquire,
+            LockCommand::Reclaim { .. } => Operation::Renew,
         };
         self.policy.observe(operation, item.request);
         if let Reply::Granted(grant) = &mut reply {
@@ -173,8 +209,8 @@ impl Executor {
                 self.token_floor.fetch_max(grant.token + TOKENS_PER_GRANT, Relaxed);
             }
             grant.token = self.token_scale.apply(grant.token);
-            // Without events, a holder would not learn of waiters.
-            grant.is_contended |= self.polling.is_enabled();
+            // Without events, a holder would not learn of waiters. Nor does it learn of an eviction.
+            grant.is_contended |= self.polling.is_enabled() || self.eviction.is_exposed();
         }
         Ok(reply)
     }

@@ -39,9 +39,10 @@ type Nodes = BTreeMap<Address, Arc<Connection>>;
 type SlotRanges = BTreeMap<u16, Address>;
 
 /// One entry of a `CLUSTER SLOTS` reply.
-struct Assignment {
-    slots: RangeInclusive<u16>,
-    primary: Address,
+#[derive(Clone)]
+pub struct Assignment {
+    pub slots: RangeInclusive<u16>,
+    pub primary: Address,
 }
 
 pub struct Cluster {
@@ -106,15 +107,15 @@ impl Cluster {
         self.map.lock_unpoisoned().nodes.values().cloned().collect()
     }
 
-    /// Returns whether the primary for `key` is known and connected. If not, this requests a refresh,
-    /// because the caller may send no request whose failure would.
-    pub fn is_connected_else_refresh(&self, key: &str) -> bool {
+    /// Returns whether the primary for `key` is known and accepts requests. If not, this requests a
+    /// refresh, because the caller may send no request whose failure would.
+    pub fn accepts_requests_else_refresh(&self, key: &str) -> bool {
         let node = self.map.lock_unpoisoned().connection_for(key);
-        let is_connected = node.is_ok_and(|node| node.is_connected());
-        if !is_connected {
+        let accepts = node.is_ok_and(|node| node.accepts_requests());
+        if !accepts {
             self.refresh_requested.notify_one();
         }
-        is_connected
+        accepts
     }
 
     pub fn has_same_primary(&self, key: &str, other: &str) -> bool {
@@ -155,7 +156,7 @@ impl Cluster {
     }
 
     /// Runs a script on the primary for its keys, which must all be in the same slot.
-    pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
+    pub async fn eval(&self, call: &mut ScriptCall) -> Result<Strings> {
         let node = self.node_for_request(call.first_key())?;
         let mut result = node.eval(call).await;
         if call.route == Route::FollowFirstKey
@@ -170,7 +171,7 @@ impl Cluster {
     /// During a migration, a node accepts a call only if it has all its keys. A lock without waiters
     /// has no queue on either node, so this leaves the queue out.
     async fn eval_migrating(&self, source: &Connection, call: &ScriptCall) -> Result<Strings> {
-        let call = &call.without_other_keys();
+        let call = &mut call.without_other_keys();
         match source.eval(call).await {
             Err(error) => self.follow_ask(source, error).await?.eval(call).await,
             reply => reply,
@@ -305,6 +306,9 @@ impl Refresher {
             }
         };
         map.unassigned = unassigned_slots(&assignments);
+        if let Some(epochs) = &self.config.epochs {
+            epochs.slots.send_replace(assignments.clone());
+        }
         let ranges = assignments.into_iter().map(|it| (*it.slots.end(), it.primary));
         let former_ranges = std::mem::replace(&mut map.ranges, ranges.collect());
         let mut known = current.clone();

@@ -5,9 +5,11 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 
+use super::redial::Redial;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::Subscription;
 use crate::backend::redis::error::{UNSUPPORTED_VERSION, is_closed_connection};
+use crate::backend::redis::eviction::{INFO_MEMORY, Policy};
 use crate::backend::redis::lineage::{INFO_REPLICATION, Replication};
 use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::scripts::{self, Script};
@@ -29,9 +31,10 @@ pub struct Established {
     /// Whether the server was too full to accept the subscription.
     pub is_subscription_pending: bool,
     pub has_shard_channels: bool,
-    /// The server's `maxmemory-policy`, unless the ACL denies `INFO`.
-    pub eviction_policy: Option<String>,
+    pub eviction_policy: Policy,
     pub replication: Replication,
+    /// Only on a connection with a gate, and unless the server hides it.
+    pub run_id: Option<String>,
 }
 
 /// Which scripts a handshake sends.
@@ -45,12 +48,15 @@ pub enum Loading {
     Trusted,
 }
 
-pub async fn establish(
+pub(super) async fn establish(
     config: &ServerConfig,
+    redial: &Redial,
     channel: Option<&str>,
     loading: Loading,
 ) -> Result<Established> {
-    let mut connected = RawConnection::connect(config, channel.as_slice()).await;
+    let epochs = channel.and(config.epochs.as_deref());
+    let channels = Vec::from_iter(channel.into_iter().chain(epochs.map(|it| &*it.channel)));
+    let mut connected = redial.connect(config, &channels).await;
     // A full Redis 8.8 refuses SUBSCRIBE, but holders must still be able to renew and release.
     let is_subscription_pending =
         matches!(&connected, Err(error) if *error.cause() == Cause::OutOfMemory);
@@ -64,15 +70,16 @@ pub async fn establish(
             subscription,
             is_subscription_pending: false,
             has_shard_channels: false,
-            eviction_policy: None,
+            eviction_policy: Policy::Nothing,
             replication: Replication::Hidden,
+            run_id: None,
         });
     }
     let started_at = Instant::now();
     let needed = scripts::ALL.map(|script| config.polling.select(script));
     let marker = scripts::marker(&needed);
     // Pipelined into one round trip.
-    let (hello, may_load, has_marker, numsub, memory, replication) = tokio::join!(
+    let (hello, may_load, has_marker, numsub, memory, replication, server) = tokio::join!(
         biased;
         connection.send(HELLO),
         // Detect a missing permission now, rather than after the server's next restart.
@@ -80,9 +87,10 @@ pub async fn establish(
         connection.can_run(&marker),
         // The lock script uses this only under contention. Detect a missing permission now.
         connection.send(&["PUBSUB", "NUMSUB"]),
-        connection.send(&["INFO", "memory"]),
+        connection.send(INFO_MEMORY),
         // An auxiliary connection has no channel, and reports no failover.
         OptionFuture::from(channel.map(|_| connection.send(INFO_REPLICATION))),
+        OptionFuture::from(epochs.map(|_| connection.send(&["INFO", "server"]))),
     );
     let hello = hello?;
     check_server(config, &hello)?;
@@ -93,6 +101,7 @@ pub async fn establish(
         return Err(error);
     }
     numsub?;
+    let eviction_policy = Policy::parse(&unless_hidden(Some(memory))?);
     connection.set_round_trip_time(started_at.elapsed().min(RESPONSE_TIMEOUT));
     if loading == Loading::Always || !has_marker {
         load(&connection, &needed, &marker).await?;
@@ -107,16 +116,25 @@ pub async fn establish(
         }
     }
 
-    let replication = replication.and_then(Result::ok).unwrap_or_default().concat();
-    let memory = memory.unwrap_or_default().concat();
     Ok(Established {
         connection,
         subscription,
         is_subscription_pending,
         has_shard_channels: !is_older_than(&hello, SHARD_CHANNELS_VERSION),
-        eviction_policy: info_field(&memory, "maxmemory_policy").map(str::to_owned),
-        replication: Replication::parse(&replication),
+        eviction_policy,
+        replication: Replication::parse(&unless_hidden(replication)?),
+        run_id: info_field(&unless_hidden(server)?, "run_id").map(str::to_owned),
     })
+}
+
+/// Returns the text of a reply to `INFO`, which is empty if the server refuses the command. A server
+/// that is only busy must not be taken for one that hides its identity.
+fn unless_hidden(reply: Option<Result<Vec<String>>>) -> Result<String> {
+    match reply {
+        Some(Ok(lines)) => Ok(lines.concat()),
+        Some(Err(error @ BackendError::Transient(_))) => Err(error),
+        Some(Err(BackendError::Permanent(_))) | None => Ok(String::new()),
+    }
 }
 
 /// The error stays transient, because a load balancer does the same while its server is down.
@@ -215,6 +233,6 @@ fn check_uptime(info: &str, min_uptime: Duration) -> Result<()> {
     Ok(())
 }
 
-fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+pub fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }

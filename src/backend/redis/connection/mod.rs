@@ -6,6 +6,8 @@
 //! |---|---|
 //! | [`supervisor`], [`health`] | Connect, check the server's health, and reconnect |
 //! | [`handshake`] | Checks that a server can store locks, and has the scripts |
+//! | [`upkeep`] | Follows the server's epoch and eviction policy |
+//! | [`redial`] | Gets a holder back to a new server in time |
 //! | [`reauthenticate`] | Replaces the credentials before they expire |
 //! | [`cluster_state`] | Asks a node whether the cluster is down |
 
@@ -13,7 +15,9 @@ mod cluster_state;
 mod handshake;
 mod health;
 mod reauthenticate;
+mod redial;
 mod supervisor;
+mod upkeep;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -28,15 +32,19 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use self::handshake::Loading;
+pub use self::handshake::info_field;
+use self::redial::Redial;
 use self::supervisor::Supervisor;
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use super::driver::Message;
+use super::epoch::gate::{Access, PINS_ONLY, Pass};
+use super::epoch::keeper::Keeper;
 use super::lineage::Lineage;
 use super::raw::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
 use crate::protocol::{
-    BackendError, Cause, CloseSignal, LostWrites, Result, ServerInfo, Strings, codec,
+    BackendError, Cause, CloseSignal, DataLoss, LostWrites, Result, ServerInfo, Strings, codec,
 };
 use crate::runtime;
 use crate::sync::MutexExt;
@@ -45,15 +53,19 @@ use crate::url::Address;
 
 /// Replaces a reply in a batch that too few replicas have acknowledged. The reason follows.
 pub const UNREPLICATED: &str = "unreplicated ";
+/// The lock script's reply while holders may still return.
+pub const CLOSED: &str = "closed";
 /// Leaves time to transfer the largest fenced value.
 const BULK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub enum ConnectionEvent {
+    /// Requests pass, and messages are delivered.
     Connected,
     Message(Message),
     Disconnected,
     /// Another server has taken over from one that this client has used.
     PrimaryChanged(LostWrites),
+    DataLost(DataLoss),
 }
 
 /// Called on the supervisor's task, so it must not block.
@@ -71,6 +83,8 @@ struct Socket {
     /// Subscribes to shard channels, and also closes with this socket.
     sharded: Mutex<Option<Arc<Connection>>>,
     has_shard_channels: bool,
+    /// Whether the socket is subscribed to the announcements of new epochs.
+    is_subscribed: bool,
     listener: Listener,
 }
 
@@ -96,12 +110,7 @@ impl Socket {
             ConnectionEvent::Connected if !was_lost.load(SeqCst) => {}
             event => listener(event),
         });
-        Arc::new(Connection::start(
-            self.config.clone(),
-            None,
-            forward,
-            Lineage::default(),
-        ))
+        Arc::new(Connection::start(self.config.clone(), None, forward, None))
     }
 }
 
@@ -113,6 +122,9 @@ pub struct Connection {
     has_refused_slot: Arc<AtomicBool>,
     history: Arc<ConnectionHistory>,
     lineage: Arc<Mutex<Lineage>>,
+    /// Only the main connection of a client with epochs has a gate.
+    keeper: Option<Arc<Keeper>>,
+    redial: Arc<Redial>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
     fails_if_refused: bool,
@@ -124,7 +136,7 @@ pub struct Connection {
 impl Connection {
     /// Starts connecting in the background, with a subscription to `channel`.
     pub fn open(config: ServerConfig, channel: String, listener: Listener) -> Self {
-        Self::start(config, Some(channel), listener, Lineage::default())
+        Self::start(config, Some(channel), listener, None)
     }
 
     /// Like [`open`](Self::open), for the cluster node that has replaced this one. Once it is
@@ -135,9 +147,7 @@ impl Connection {
         channel: String,
         listener: Listener,
     ) -> Self {
-        // A copy, because requests in flight can keep this connection and its health checks alive.
-        let lineage = self.lineage().clone();
-        Self::start(config, Some(channel), listener, lineage)
+        Self::start(config, Some(channel), listener, Some(self))
     }
 
     /// Starts an additional connection to `config.address`, without a subscription.
@@ -145,19 +155,24 @@ impl Connection {
         if let Discovery::Sentinel(_) = config.discovery {
             config.discovery = Discovery::Direct;
         }
-        Self::start(config, None, Arc::new(drop), Lineage::default())
+        Self::start(config, None, Arc::new(drop), None)
     }
 
     fn start(
         config: ServerConfig,
         channel: Option<String>,
         listener: Listener,
-        lineage: Lineage,
+        former: Option<&Self>,
     ) -> Self {
         let (channel, loading) = match config.exit {
             Some(_) => (None, Loading::Trusted),
             None => (channel, Loading::IfMissing),
         };
+        // Copies, because requests in flight can keep the former connection and its health checks alive.
+        let lineage = former.map(|it| it.lineage().clone()).unwrap_or_default();
+        let former_keeper = former.and_then(|it| it.keeper.as_deref());
+        let keeper = (channel.is_some() && config.epochs.is_some())
+            .then(|| Arc::new(former_keeper.map(Keeper::successor).unwrap_or_default()));
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let health_check_requested = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
@@ -169,6 +184,8 @@ impl Connection {
         let supervisor = Supervisor {
             history: history.clone(),
             loading: Mutex::new(loading),
+            keeper: keeper.clone(),
+            redial: Arc::default(),
             lineage: Arc::new(Mutex::new(lineage)),
             is_cluster_down: AtomicBool::new(false),
             has_refused_slot: has_refused_slot.clone(),
@@ -187,6 +204,8 @@ impl Connection {
             has_refused_slot,
             history,
             lineage: supervisor.lineage.clone(),
+            keeper,
+            redial: supervisor.redial.clone(),
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
             fails_if_refused: config.fails_if_refused,
@@ -204,31 +223,88 @@ impl Connection {
         Some(self.state.borrow().as_ref().ok()?.raw.address.clone())
     }
 
-    pub async fn eval(&self, call: &ScriptCall) -> Result<Strings> {
+    /// Leaves `call` as it was.
+    pub async fn eval(&self, call: &mut ScriptCall) -> Result<Strings> {
+        let recoveries = self.keeper.as_ref().map_or(0, |it| it.gate().recoveries());
+        let mut socket = self.wait_until_connected().await?;
         if call.route == Route::Bulk {
-            let socket = self.wait_until_connected().await?;
-            return socket.bulk().exchange(&call.command).boxed().await;
+            return socket.bulk().send_strings(&call.command).boxed().await;
         }
-        self.exchange(&call.command).await
+        let pass = match (call.access, &self.keeper) {
+            (Some(access), Some(keeper)) => match keeper.try_admit(access, recoveries) {
+                // The gate may have opened for a later socket.
+                Some(pass) if self.is_current(&socket) => Some(pass),
+                _ => {
+                    let pass = self.admit(keeper, access, recoveries).boxed().await?;
+                    socket = self.state.borrow().clone()?;
+                    Some(pass)
+                }
+            },
+            _ => None,
+        };
+        let pins = call.access.is_some() && socket.config.eviction.pins_keys();
+        let argument = pass.as_ref().map(|it| &*it.argument).or(pins.then_some(PINS_ONLY));
+        argument.inspect(|argument| call.command.push(argument));
+        let reply = self.exchange(&socket, &call.command).await;
+        argument.inspect(|_| call.command.pop());
+        if let (Ok(lines), Some(pass), Some(keeper)) = (&reply, &pass, &self.keeper)
+            && lines.iter().any(|line| line == CLOSED)
+        {
+            keeper.on_refused(pass);
+        }
+        reply
+    }
+
+    /// Fails unless the server has its holders back, so that their absence means something.
+    pub async fn wait_at_gate(&self) -> Result<()> {
+        let Some(keeper) = &self.keeper else {
+            return Ok(());
+        };
+        self.wait_until_connected().await?;
+        let recoveries = keeper.gate().recoveries();
+        match keeper.try_admit(Access::Rival, recoveries) {
+            Some(_) => Ok(()),
+            None => self.admit(keeper, Access::Rival, recoveries).await.map(drop),
+        }
+    }
+
+    async fn admit(&self, keeper: &Keeper, access: Access, recoveries: u64) -> Result<Pass> {
+        let mut state = self.state.clone();
+        let admitted = tokio::select! {
+            biased;
+            admitted = keeper.admit(access, recoveries) => admitted,
+            () = state.wait_for(Result::is_err).map(drop) => Err(not_connected()),
+        };
+        self.close_signal.ensure_open()?;
+        // If the socket has ended meanwhile, that is the better reason.
+        let socket = self.state.borrow().clone()?;
+        admitted.map_err(|error| error.at(&socket.raw.address))
+    }
+
+    fn is_current(&self, socket: &Arc<Socket>) -> bool {
+        self.state.borrow().as_ref().is_ok_and(|current| Arc::ptr_eq(current, socket))
     }
 
     /// Sends a command at most once.
     pub fn send<'a>(&'a self, command: &'a [&'a str]) -> BoxFuture<'a, Result<Vec<String>>> {
-        Box::pin(async move { Ok(self.exchange(&command.iter().collect()).await?.to_vec()) })
+        Box::pin(async move { Ok(self.send_strings(&command.iter().collect()).await?.to_vec()) })
     }
 
-    async fn exchange(&self, command: &Strings) -> Result<Strings> {
-        let socket = self.wait_until_connected().await?;
+    async fn send_strings(&self, command: &Strings) -> Result<Strings> {
+        self.exchange(&*self.wait_until_connected().await?, command).await
+    }
+
+    async fn exchange(&self, socket: &Socket, command: &Strings) -> Result<Strings> {
         let raw = &socket.raw;
         let request = pin!(async {
             let reply = raw.exchange(command).await?;
             if self.replicas == 0 {
                 return Ok(reply);
             }
-            self.confirm_replication(&socket, command, reply).boxed().await
+            self.confirm_replication(socket, command, reply).boxed().await
         });
         let result = raw.while_responsive(request).await.unwrap_or_else(|| {
-            self.check_health();
+            self.health_check_requested.notify_one();
             Err(BackendError::transient("request timed out"))
         });
         let result = result.map_err(|error| error.at(&raw.address));
@@ -316,7 +392,31 @@ impl Connection {
 
     /// Triggers a health check.
     pub fn check_health(&self) {
+        self.redial.on_health_check_requested();
         self.health_check_requested.notify_one();
+        // Without the lock script's refusal and the announcement that follows, only this notices a flush.
+        if let Some(keeper) = &self.keeper
+            && let Ok(socket) = self.state.borrow().clone()
+            && (keeper.gate().is_unguarded()
+                || socket.config.polling.is_enabled()
+                || !socket.is_subscribed)
+        {
+            keeper.check();
+        }
+    }
+
+    /// Returns whether a lock request would be sent at once.
+    pub fn accepts_requests(&self) -> bool {
+        self.is_connected() && self.keeper.as_ref().is_none_or(|it| it.gate().is_open())
+    }
+
+    pub fn is_recovering(&self) -> bool {
+        self.keeper.as_ref().is_some_and(|it| it.gate().is_closed())
+    }
+
+    /// Returns whether the lock script has turned out not to notice a flush.
+    pub fn is_unguarded(&self) -> bool {
+        self.keeper.as_ref().is_some_and(|it| it.gate().is_unguarded())
     }
 
     pub fn is_connected(&self) -> bool {

@@ -18,11 +18,15 @@ use super::cluster_state;
 use super::handshake::{self, Loading};
 use super::health::{Health, HealthCheck};
 use super::reauthenticate::keep_authenticated;
+use super::redial::Redial;
 use super::{ConnectionEvent, Listener, Socket, State};
 use crate::backend::history::ConnectionHistory;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
+use crate::backend::redis::epoch::identity;
+use crate::backend::redis::epoch::keeper::Keeper;
 use crate::backend::redis::error::{CLUSTER_DOWN, SLOT_NOT_SERVED};
+use crate::backend::redis::eviction::PolicyWatch;
 use crate::backend::redis::lineage::{Lineage, Replication};
 use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::sentinel::Sentinels;
@@ -43,6 +47,8 @@ pub(super) struct Supervisor {
     pub history: Arc<ConnectionHistory>,
     pub loading: Mutex<Loading>,
     pub lineage: Arc<Mutex<Lineage>>,
+    pub keeper: Option<Arc<Keeper>>,
+    pub redial: Arc<Redial>,
     /// Whether the server is a cluster node that has refused all keys, and not recovered since.
     pub is_cluster_down: AtomicBool,
     pub has_refused_slot: Arc<AtomicBool>,
@@ -70,12 +76,13 @@ impl Supervisor {
                 Some(sentinels) => self.serve_primary(sentinels, config).await,
                 None => self.serve(config).await.at(&config.address),
             };
-            self.publish_failure(error);
+            self.publish_failure(error.clone());
+            self.keeper.iter().for_each(|keeper| keeper.on_disconnected());
             // The backoff protects the server from rapid attempts, and a long one was not rapid.
             if started_at.elapsed() > RESPONSE_TIMEOUT {
                 backoff.reset();
             }
-            backoff.wait().await;
+            let _ = timeout(self.redial.max_pause(config, &error), backoff.wait()).await;
         }
     }
 
@@ -99,20 +106,17 @@ impl Supervisor {
     async fn serve(&self, config: &ServerConfig) -> BackendError {
         let loading = *self.loading.lock_unpoisoned();
         let started_at = Instant::now();
-        let handshake = handshake::establish(config, self.channel.as_deref(), loading).boxed();
+        let handshake =
+            handshake::establish(config, &self.redial, self.channel.as_deref(), loading).boxed();
         let mut established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
             Ok(Ok(established)) => established,
             Ok(Err(error)) => return error,
             Err(_) => return BackendError::transient("connection timed out"),
         };
         if !self.history.has_connected()
-            && let Some(policy) = established.eviction_policy
-            && policy != "noeviction"
+            && let Err(refusal) = config.eviction.admit(&established.eviction_policy)
         {
-            tracing::warn!(
-                "the server can evict held locks when it runs out of memory: \
-                 maxmemory-policy is {policy} (set it to noeviction)"
-            );
+            return refusal;
         }
         if self.is_cluster_down.load(SeqCst) {
             let (raw, subscription) = (&established.connection, &mut established.subscription);
@@ -133,9 +137,20 @@ impl Supervisor {
             bulk: OnceLock::new(),
             sharded: Mutex::default(),
             has_shard_channels: established.has_shard_channels,
-            listener: self.listener.clone(),
+            is_subscribed: !established.is_subscription_pending,
+            listener: self.listener_behind_gate(),
         };
         let socket = Arc::new(socket);
+        let identity = identity::of(
+            &config.address,
+            established.run_id.as_deref(),
+            &established.replication,
+        );
+        let node = self.node(&socket, identity);
+        let mut policy = PolicyWatch::new(config.eviction.clone());
+        if self.channel.is_some() {
+            self.apply_policy(&socket, &mut policy, established.eviction_policy);
+        }
         // An auxiliary connection would repeat the reports of the main one.
         let lineage = self.channel.is_some().then_some(&*self.lineage);
         let check = HealthCheck {
@@ -153,10 +168,18 @@ impl Supervisor {
         if let Some(lost) = lost {
             (self.listener)(ConnectionEvent::PrimaryChanged(lost));
         }
-        let deliver = |message| (self.listener)(ConnectionEvent::Message(message));
+        let deliver = |message: Message| match self.keeper.as_ref().zip(node.as_ref()) {
+            Some((keeper, node)) if message.channel == node.epochs.channel => {
+                node.on_announced(&message.payload);
+                keeper.check();
+            }
+            _ => (socket.listener)(ConnectionEvent::Message(message)),
+        };
         let error = tokio::select! {
             error = receive(&mut established.subscription, deliver) => error,
             error = self.monitor_health(&socket, check) => error,
+            error = self.follow_epochs(node.as_ref()) => error,
+            never = self.follow_policy(&socket, policy) => match never {},
             never = keep_authenticated(&socket.raw, config) => match never {},
             () = self.wait_until_subscribable(config), if established.is_subscription_pending => {
                 BackendError::transient("reconnecting to subscribe")
@@ -238,7 +261,7 @@ impl Supervisor {
                 let timed_out = BackendError::transient("request timed out");
                 self.publish_failure(timed_out.clone().at(&config.address));
                 raw.endpoint.avoid();
-                if !is_only_slow(config, request, sent_at).await {
+                if !is_only_slow(config, &self.redial, request, sent_at).await {
                     return timed_out;
                 }
                 config.policy.observe_round_trip(sent_at.elapsed());
@@ -267,8 +290,27 @@ impl Supervisor {
         }
     }
 
+    /// Drops the messages that arrive while the gate is not open. A handoff could have passed a holder
+    /// that has yet to return, and every waiter rechecks when the gate opens.
+    fn listener_behind_gate(&self) -> Listener {
+        let (listener, keeper) = (self.listener.clone(), self.keeper.clone());
+        Arc::new(move |event| {
+            let is_open = keeper.as_ref().is_none_or(|it| it.gate().is_open());
+            if is_open || !matches!(event, ConnectionEvent::Message(_)) {
+                listener(event);
+            }
+        })
+    }
+
     fn publish_socket(&self, socket: &Arc<Socket>) {
         let _ = self.state.send_replace(Ok(socket.clone()));
+        // Otherwise the keeper reports the connection, when the gate opens.
+        if self.keeper.as_ref().is_none_or(|it| it.gate().is_open()) {
+            self.on_ready(socket);
+        }
+    }
+
+    pub fn on_ready(&self, socket: &Socket) {
         (self.listener)(ConnectionEvent::Connected);
         // An auxiliary connection would repeat the messages of the main one.
         if self.channel.is_some() {
@@ -281,6 +323,7 @@ impl Supervisor {
         let was_connected = self.state.borrow().is_ok();
         if was_connected {
             self.generation.fetch_add(1, SeqCst);
+            self.redial.on_disconnected();
         }
         let error = self.history.error_for_callers(error);
         let _ = self.state.send_replace(Err(error));
@@ -303,12 +346,13 @@ async fn receive(subscription: &mut Subscription, deliver: impl Fn(Message)) -> 
 /// ready.
 async fn is_only_slow(
     config: &ServerConfig,
+    redial: &Redial,
     overdue_check: impl Future<Output = Health>,
     sent_at: Instant,
 ) -> bool {
     let reconnect = async {
         let mut backoff = config.policy.backoff();
-        let (connection, _) = backoff.retry(|| RawConnection::connect(config, &[])).await;
+        let (connection, _) = backoff.retry(|| redial.connect(config, &[])).await;
         connection.endpoint.release();
     };
     tokio::select! {

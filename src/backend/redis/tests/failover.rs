@@ -28,7 +28,7 @@ async fn request_does_not_wait_for_a_former_primary() {
     let mut cluster = Cluster::start(3, 1).await;
     cluster.replicate(0, 3).await;
     let router = open(&cluster.url(), Topology::Cluster);
-    let is_connected = || router.is_connected_else_refresh(KEY_OF_NODE_0);
+    let is_connected = || router.accepts_requests_else_refresh(KEY_OF_NODE_0);
     eventually("the first primary", is_connected).await;
     let former = router.connection_for(KEY_OF_NODE_0).unwrap();
 

@@ -107,6 +107,7 @@ async fn forward_events(
             | Event::Stalled { .. }
             | Event::Contended { .. }
             | Event::PrimaryChanged(_)
+            | Event::DataLost(_)
             | Event::Unreachable
             | Event::Disconnected => event,
         };

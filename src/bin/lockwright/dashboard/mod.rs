@@ -45,7 +45,8 @@ pub struct Dashboard {
 
 impl Dashboard {
     pub async fn execute(self, url: &str) -> Result<exit::Code> {
-        let client = Client::connect(url).unavailable_after(UNAVAILABLE_AFTER).await?;
+        let connect = lockwright::cli_support::inspecting(Client::connect(url));
+        let client = connect.unavailable_after(UNAVAILABLE_AFTER).await?;
         let listener = TcpListener::bind(self.listen).await.map_err(|error| {
             let message = format!(
                 "cannot listen on {}: {error} (choose another address with --listen)",

@@ -20,8 +20,9 @@ mod slots;
 
 /// Reports `warnings`, which are about the settings, among the findings.
 pub async fn execute(url: &str, warnings: Vec<String>, format: Format) -> Result<exit::Code> {
-    let holder = cli_support::fail_fast(Client::connect(url)).await?;
-    let other = Client::connect(url).await?;
+    let connect = || cli_support::inspecting(Client::connect(url));
+    let holder = cli_support::fail_fast(connect()).await?;
+    let other = connect().await?;
 
     let mut findings = operations::check(&holder, &other).await;
     if findings.iter().all(|finding| finding.ok) {

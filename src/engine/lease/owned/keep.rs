@@ -147,6 +147,7 @@ impl OwnedTicket {
 
     /// Makes `owner` the owner that the backend stores with the hold.
     pub async fn assign(&self, owner: Arc<str>) -> Result<(), LockError> {
+        self.session.recovery.on_assigned(&self.ticket, owner.clone());
         let request = Request {
             owner: Some(owner),
             ..self.ticket.request.clone()

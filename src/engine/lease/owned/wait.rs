@@ -36,6 +36,9 @@ use crate::protocol::{
 /// A writer that is about to time out returns for this long, in case the lock has become available.
 const FINAL_QUEUE_TIME: Duration = Duration::from_millis(200);
 
+/// After a loss of data, the fair waiters that were queued have this long to return before a newcomer.
+const HEAD_START: Duration = Duration::from_millis(400);
+
 /// Receives a waiter's queue position.
 pub type PositionCallback = dyn Fn(u64) + Send + Sync;
 
@@ -71,8 +74,8 @@ enum Step {
     },
     /// Wait outside the queue.
     Aside,
-    /// Repeat a request that has failed, after a pause.
-    Retry,
+    /// Repeat a request that has failed, after this pause.
+    Retry(Duration),
     /// `None` if the lock was still held by others at the deadline.
     Return {
         token: Option<i64>,
@@ -158,8 +161,8 @@ impl OwnedTicket {
                     requests.sent_at = Instant::now();
                     Step::Request
                 }
-                Step::Retry => {
-                    Box::pin(sleep(RETRY_DELAY)).await;
+                Step::Retry(pause) => {
+                    Box::pin(sleep(pause)).await;
                     Step::Request
                 }
                 Step::Return { token } => return Ok(token),
@@ -237,12 +240,13 @@ impl OwnedTicket {
                 }
                 step
             }
+            Err(error) if error.is_recovering() => Ok(Step::Retry(self.pause_during_recovery())),
             Err(BackendError::Transient(_)) => {
                 // An outage that began late must not extend the wait by its full limit.
                 if requests.sent_at > wait.deadline {
                     requests.outage_limit = requests.outage_limit.min(MIN_OUTAGE);
                 }
-                Ok(Step::Retry)
+                Ok(Step::Retry(RETRY_DELAY))
             }
             Err(error) => Err(error.into()),
         }
@@ -269,6 +273,11 @@ impl OwnedTicket {
             () = woken => Step::Request,
         };
         self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })
+    }
+
+    fn pause_during_recovery(&self) -> Duration {
+        let is_newcomer = self.is_restorable() && !self.entry.is_ordered_by_number();
+        if is_newcomer { HEAD_START } else { RETRY_DELAY }
     }
 
     fn on_rejected(&mut self, rejection: Reply) -> Result<Step, LockError> {
@@ -328,6 +337,8 @@ impl OwnedTicket {
         *self.in_flight() = None;
         match reply {
             Ok(_) => self.session.link.on_reply(),
+            // The first name of a multi-lock can be on another shard, so its idle timeout needs a reply.
+            Err(ref error) if error.is_recovering() => self.session.link.on_reply(),
             Err(_) => self.session.link.on_failure(),
         }
         match reply {

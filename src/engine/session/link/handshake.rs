@@ -75,13 +75,15 @@ async fn repeat_handshake(session: Weak<Session>, server: String) {
         let result = session.link.check_ready().await;
         if let Err(error) = &result {
             // A refusal is not an outage: callers must get that error instead.
-            let is_transient = matches!(error, BackendError::Transient(_));
+            let is_transient =
+                matches!(error, BackendError::Transient(_)) && !error.is_recovering();
             let is_overdue = started.elapsed() >= session.link.unavailable_after;
             session.link.set_has_seen_failure(is_transient && is_overdue);
         }
         drop(session);
         match result {
             Ok(()) => return log.connected(&server),
+            Err(error) if error.is_recovering() => sleep(RETRY_DELAY).await,
             Err(BackendError::Permanent(cause)) => {
                 log.refused(&cause);
                 sleep(REFUSED_RETRY_DELAY).await;

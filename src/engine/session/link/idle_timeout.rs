@@ -6,12 +6,16 @@
 //!
 //! The limit applies only while the client gets no reply at all. A backend that is working through a
 //! backlog is not unavailable, and cancelling its requests would only add releases to the backlog.
+//!
+//! Nor is a server that waits for its holders after a loss of data. A timeout then ends on time, with
+//! that reason, but a single attempt has no time of its own to keep, and waits for its answer.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::error::LockError;
+use crate::protocol::{Backend, BackendError};
 use crate::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The idle time is counted in checks, so that a pause of this process counts as only one.
@@ -38,8 +42,10 @@ impl Replies {
     pub async fn idle_timeout(
         &self,
         deadline: Instant,
-        accepts_requests: impl Fn() -> bool,
+        backend: &dyn Backend,
+        name: &str,
     ) -> LockError {
+        let is_single_attempt = deadline <= Instant::now();
         if let Some(delay) = (deadline - Instant::now()).checked_sub(LEAD_TIME) {
             sleep(delay).await;
         }
@@ -47,7 +53,13 @@ impl Replies {
         while idle_checks < IDLE_CHECKS {
             let replies = self.0.load(Relaxed);
             sleep(CHECK_INTERVAL).await;
-            if self.0.load(Relaxed) != replies && accepts_requests() {
+            if backend.is_recovering(name) {
+                if !is_single_attempt && deadline <= Instant::now() {
+                    return BackendError::recovering().into();
+                }
+                idle_checks = 0;
+            } else if self.0.load(Relaxed) != replies && backend.accepts_requests_for(name) {
+                // On a cluster, the replies may all come from other shards.
                 idle_checks = 0;
             } else {
                 idle_checks += 1;

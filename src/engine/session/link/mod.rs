@@ -72,7 +72,7 @@ impl Link {
     pub(super) async fn with_retry<'a, T, F>(
         &'a self,
         limit: Duration,
-        may_retry: impl Fn(&BackendError) -> bool,
+        mut may_retry: impl FnMut(&BackendError) -> bool,
         call: impl Fn(&'a dyn Backend) -> F,
     ) -> Result<T>
     where
@@ -103,13 +103,11 @@ impl Link {
         name: &str,
         operation: Pin<&mut impl Future<Output = Result<T, LockError>>>,
     ) -> Result<T, LockError> {
-        // On a cluster, the replies may all come from other shards.
-        let accepts_requests = || self.backend.accepts_requests_for(name);
         tokio::select! {
             biased;
             result = operation => result,
             // Boxed, and only if the operation has to wait, to keep every acquire's future small.
-            error = async { Box::pin(self.replies.idle_timeout(deadline, accepts_requests)).await } => Err(error),
+            error = async { Box::pin(self.replies.idle_timeout(deadline, &*self.backend, name)).await } => Err(error),
         }
     }
 

@@ -47,6 +47,7 @@
 //! | `needs_revalidation` | Events | Set with `unconfirmed_at`, for a cache's hold | Implies `unconfirmed_at` |
 //! | | Renewer | `on_renewed` clears it, if that renewal was sent afterwards | |
 //! | `not_held_at` | Renewer | `on_not_held` | Only rises |
+//! | | Events | `on_data_lost` | |
 //! | `loss` | Whichever detects it first | `on_not_held`, `end`, `end_use`, `report_loss` | Never cleared |
 //! | `round_trip` | Acquirer | `on_queued`, `on_granted` | |
 //! | `is_shortened` | Acquirer, renewer | `on_granted`, `on_renewed`, for a volume lease | Never cleared |

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::Ticket;
 use super::state::{TicketState, User};
 use crate::error::LossReason;
+use crate::protocol::{Claim, Request};
 use crate::sync::MutexExt;
 
 /// Whether a hold in the background can be relied on without a request.
@@ -36,6 +37,20 @@ impl Ticket {
     pub fn remaining(&self) -> Duration {
         let own = self.state.lock_unpoisoned().remaining(self.now());
         self.volume().map_or(own, |volume| own.min(volume.remaining()))
+    }
+
+    /// Returns what restores the hold after a loss of data, unless nothing relies on it any longer.
+    pub fn claim(&self) -> Option<Claim> {
+        let token = self.token().filter(|_| self.is_in_use() && self.is_held())?;
+        Some(Claim {
+            request: Request {
+                permits: self.permits(),
+                lease: self.current_lease(),
+                ..self.request.clone()
+            },
+            token: token.max(self.last_token()),
+            age: self.held_for(),
+        })
     }
 
     pub fn round_trip(&self) -> Duration {

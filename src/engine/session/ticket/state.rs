@@ -28,7 +28,8 @@ pub struct TicketState {
     pub recheck_requested_at: Option<Instant>,
     /// When the backend last may have lost its data or failed over.
     pub unconfirmed_at: Option<Instant>,
-    /// When the latest request that got `NotHeld` was sent. Grants to earlier requests are stale.
+    /// When the latest request that got `NotHeld` was sent, or the server lost its data. Grants to
+    /// earlier requests are stale.
     pub not_held_at: Option<Instant>,
     /// The hold must not be relied on until a renewal sent after `unconfirmed_at` succeeds.
     pub needs_revalidation: bool,

@@ -159,6 +159,14 @@ impl Ticket {
         });
     }
 
+    /// The server may have lost its data. Only a hold that is in use by now can be reclaimed, so any
+    /// other grant has to be requested again, even one whose reply has yet to be applied.
+    pub fn on_data_lost(&self) {
+        self.update_silently(|state, now| state.not_held_at = state.not_held_at.max(Some(now)));
+        self.on_disconnected();
+        self.mark_unconfirmed();
+    }
+
     /// Records that the backend may have lost the ticket. An idle hold must be requested again.
     pub fn mark_unconfirmed(&self) {
         self.update(|state, now| {

@@ -37,7 +37,9 @@ if is_batch or is_release then
     redis.call('HDEL', key, ticket)
     redis.call('HSET', key, 'token', token, head, hold)
     redis.call('LPOP', queue_key)
-    if redis.call('PTTL', key) < lease + QUEUE_TTL then
+    if pins then
+      pin(key)
+    elseif redis.call('PTTL', key) < lease + QUEUE_TTL then
       redis.call('PEXPIRE', key, format_int(lease + HASH_TTL))
     end
     local lease_text = lease == HANDOFF_LEASE and '5000' or format_int(lease)
@@ -89,9 +91,12 @@ if is_batch or is_release then
       if not deferred[key] then
         local has_waiters = may_have_waiters and (batch.lone_read or call('EXISTS', KEYS[2 * index]) == 1)
         if is_plain and not has_waiters then
-          replies[index] = call('HDEL', key, ticket) == 1 and 'done' or 'gone'
+          replies[index] = call('HDEL', key, ticket) == 1 and 'done' or is_closed(batch) and 'closed' or 'gone'
         else
           replies[index] = release_only_hold(batch, start, index, ticket, has_waiters)
+        end
+        if pins and replies[index] and not has_waiters then
+          unpin_if_free(key, ARGV[start + 2])
         end
       end
     end

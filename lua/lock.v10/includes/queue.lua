@@ -33,8 +33,8 @@ local function queue_head(lock)
   return waiter_at(lock, '0')
 end
 
--- Returns how many ms a waiter has to show that it is alive. Clients of version 1 do not recheck
--- more often with a short lease, and do not send the leading zero.
+-- Returns how many ms a waiter has to show that it is alive. A leading zero on its lease says that
+-- it rechecks often enough for a shorter time.
 local function waiter_timeout(waiter)
   return waiter.lease:find('^0') and math.min(HANDOFF_LEASE, math.floor(waiter.lease / 3)) or HANDOFF_LEASE
 end

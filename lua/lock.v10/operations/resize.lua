@@ -8,8 +8,8 @@
   numbers follow the server's clock, which also orders a resize after one that is still in flight.
   The declared size is stored too, for a day.
 
-  A size of zero is stored as a hold that leaves no permit, which makes every version of the script
-  queue requests instead of rejecting them. It exceeds the limit, because an exclusive hold would
+  A size of zero is stored as a hold that leaves no permit, so that requests are queued
+  instead of rejected. It exceeds the limit, because an exclusive hold would
   change the token that the other holders get for a repeated acquire.
 
   KEYS   the hash, the queue
@@ -45,10 +45,13 @@ end
 
 local function resize(lock, request)
   local DAY = 24 * 3600 * 1000
-  -- Stands in for no expiry. Every version of the script would put a TTL on a hash that has none.
+  -- Stands in for no expiry. The next write of a hold would put a TTL on a hash that has none.
   local CENTURY = 36500 * DAY
 
   local state = load_state(lock)
+  if is_closed(this_call) then
+    return 'closed'
+  end
   -- A lock stores one size. Replacing that of another limit would lift it for the other clients.
   local override = state.resized or state.holds[PAUSE_TICKET]
   local limit = override and override.limit or conflicting_limit(state, request) or request.limit
@@ -82,7 +85,9 @@ local function resize(lock, request)
   write_hold(lock, token, { ticket = SIZE_FIELD, permits = '0', limit = limit, since = number, owner = size }, lease)
   if override and not is_pause then
     delete_field(lock, PAUSE_TICKET)
-    redis.call('PEXPIRE', lock.key, format_int(lease + HASH_TTL)) -- outlasts every hold's lease
+    if not pins then
+      redis.call('PEXPIRE', lock.key, format_int(lease + HASH_TTL)) -- outlasts every hold's lease
+    end
   end
   lock.state, lock.hash = nil, nil
   load_state(lock)

@@ -12,4 +12,6 @@ local LONG_LEASE = 300000
 -- Upper bound, in ms, on the first lease after a handoff. The new holder has to confirm the hold
 -- within this time, so a crashed waiter cannot block the lock for a full lease.
 local HANDOFF_LEASE = 5000
+-- A lost hold can be reclaimed for this many ms after an epoch has begun.
+local GATE = 4000
 

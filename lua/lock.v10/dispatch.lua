@@ -2,8 +2,8 @@
   Runs each request that has no reply yet, in order. An operation is a function of a lock and a
   request, and returns its reply.
 
-  Defining the general rules is a large part of a call's cost, and `renew` and `all` do not need
-  them. So lock_script.rs wraps their files in the function define_rules, which ends with exports.lua.
+  Defining the general rules is a large part of a call's cost, and `renew`, `reclaim` and `all` do not
+  need them. So lock_script.rs wraps their files in the function define_rules, which ends with exports.lua.
 ]]
 
 -- The results of define_rules, once a request has needed them.
@@ -12,6 +12,8 @@ local operations, summarize_readers
 local function operation_named(name)
   if name == 'renew' then
     return renew
+  elseif name == 'reclaim' then
+    return reclaim
   elseif not operations then
     operations, summarize_readers = define_rules()
   end
@@ -71,7 +73,12 @@ local function run_group(batch, start, first, last)
       local key, request = KEYS[2 * index - 1], read_request(start, index - first)
       local lock = batch.locks[key] or open_lock(batch, index)
       batch.locks[key] = lock
-      batch.replies[index] = is_batch and run_isolated(operation, lock, request) or operation(lock, request)
+      local reply = is_batch and run_isolated(operation, lock, request) or operation(lock, request)
+      if pins and (reply == 'done' or reply == 'gone') then
+        unpin_if_free(key, ARGV[start + 2])
+      end
+      -- Only `reclaim` can tell a hold that has ended from one that a closed epoch has lost.
+      batch.replies[index] = reply == 'gone' and operation ~= reclaim and is_closed(batch) and 'closed' or reply
     end
   end
 end

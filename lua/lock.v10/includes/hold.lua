@@ -13,7 +13,6 @@
   permits is not a hold but the liveness lease of the queue head (see operations/acquire.lua).
 ]]
 
--- Shaped like a ticket with no permits, so that version 1 skips it.
 local SIZE_FIELD = 'size:0'
 local SUMMARY_FIELD = 'readers:0'
 -- The hold that pauses a semaphore. See operations/resize.lua.
@@ -79,8 +78,9 @@ local function write_hold(lock, token, hold, lease, previous)
   local share = hold.limit == ALL_PERMITS and hold.permits or hold.permits .. '/' .. hold.limit
   local value = format_int(hold.expires_at) .. ' ' .. share .. ' ' .. hold.since .. ' ' .. hold.owner
   redis.call('HSET', lock.key, 'token', token, hold.ticket, value)
-  -- The slack between the two TTLs saves most writes.
-  if redis.call('PTTL', lock.key) < lease + QUEUE_TTL then
+  if pins then
+    pin(lock.key)
+  elseif redis.call('PTTL', lock.key) < lease + QUEUE_TTL then -- the slack between the TTLs saves most writes
     redis.call('PEXPIRE', lock.key, format_int(lease + HASH_TTL))
   end
 end

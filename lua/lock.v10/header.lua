@@ -19,10 +19,11 @@
     token floor   a lower bound for a new fencing token. A negative value is the negated token that
                   another Redlock server has issued. For `detach`, the reply to `since`
     ticket...     one for each further request of the group
+  and after all groups, optionally, the server's epoch (see includes/epoch.lua)
 
   Reply:
     For a lone request, its reply or error. For a batch, an array with a reply or `error <message>`
-    per request.
+    per request. Any request can reply `closed`: the server may have lost data, and holders may return.
 
   An operation that needs a key with another application's data fails with WRONGTYPE, and leaves
   that data unchanged.

@@ -94,6 +94,10 @@ local function acquire(lock, request)
   end
 
   local state = load_state(lock, request)
+  -- The hash of a semaphore can exist while some of its holders have yet to reclaim their permits.
+  if (state.token == '0' or request.limit ~= ALL_PERMITS) and is_closed(this_call) then
+    return 'closed'
+  end
 
   -- A missing entry is restored before the handoff, which would otherwise pass it.
   local position, has_rejoined

@@ -55,3 +55,11 @@ local this_call = {
   lone_read = false, -- see fast/lone.lua
 }
 
+-- Returns whether a missing hash or hold may have been lost, and may yet be reclaimed. See epoch.lua.
+local function is_closed(batch)
+  if batch.is_closed == nil then
+    batch.is_closed = epoch:byte(2) == 99 or #epoch > 20 and not redis.pcall('HMGET', epoch:sub(21), 'open')[1]
+  end
+  return batch.is_closed
+end
+

@@ -15,14 +15,22 @@ if not is_batch then
   local call, operation, key, ticket = redis.call, ARGV[1], KEYS[1], ARGV[2]
   if operation == 'free' then
     lone_read = call('EXISTS', KEYS[2]) == 1
-    if not lone_read then
-      return call('HDEL', key, ticket) == 1 and 'done' or 'gone'
+    if not lone_read and call('HDEL', key, ticket) == 1 then
+      -- See unpin_if_free.
+      if pins and not (ARGV[3]:byte(2) == 32 and call('HMGET', key, 'readers:0')[1]) and #call('HGETALL', key) == 2 then
+        call('PEXPIRE', key, '60000') -- HASH_TTL
+      end
+      return 'done'
+    elseif not lone_read and epoch == '' then
+      return 'gone'
     end
   elseif (operation == 'acquire' or operation == 'try') and ARGV[3]:find('1000000000 1000000000 ', 1, true) == 1 then
     local hash = call('HGETALL', key)
     local last_token = hash[2]
     lone_read = hash
-    if not last_token or not hash[3] and hash[1] == 'token' and #last_token == 16 then
+    -- See is_closed.
+    local is_new = not last_token and (#epoch <= 20 or redis.pcall('HMGET', epoch:sub(21), 'open')[1])
+    if is_new or last_token and not hash[3] and hash[1] == 'token' and #last_token == 16 then
       local time, floor = call('TIME'), ARGV[4]
       local micros = time[2] .. '' -- an integer on Dragonfly
       local token = time[1] .. (#micros == 6 and micros or ('00000'):sub(#micros) .. micros)
@@ -35,14 +43,17 @@ if not is_batch then
         local expiry = since + lease
         local low = expiry % 1e9 -- see format_int
         local hold = ('%d%09d 1000000000 '):format((expiry - low) / 1e9, low) .. since .. owner
+        if pins and last_token then
+          call('HDEL', key, 'token') -- the key goes, and its expiry with it
+        end
         call('HSET', key, 'token', token, ticket, hold)
-        if not last_token or call('PTTL', key) < lease + QUEUE_TTL then
+        if not pins and (not last_token or call('PTTL', key) < lease + QUEUE_TTL) then
           call('PEXPIRE', key, (lease < 1e9 and '%d' or '%.0f'):format(lease + HASH_TTL))
         end
         return 'granted ' .. token .. ' 0'
       end
     end
-  elseif operation == 'finish' then
+  elseif operation == 'finish' and not pins then
     lone_read = call('EXISTS', KEYS[2]) == 1
     if not lone_read and (call('HMGET', key, ticket)[1] or ''):find('^%d+ [1-9]') then
       call('HDEL', key, 'absent:0') -- see allow_writes

@@ -15,7 +15,7 @@ local function acquire_all(locks, requests)
   for _, lock in ipairs(locks) do
     local hash = redis.call('HGETALL', lock.key)
     local has_holds = #hash > 2 -- more than the `token` field and its value
-    if has_holds or has_waiters(lock) then
+    if has_holds or has_waiters(lock) or #hash == 0 and is_closed(this_call) then
       return 'busy'
     end
     if #hash > 0 and not (hash[1] == 'token' and is_token(hash[2], lock.now_us)) then

@@ -5,9 +5,8 @@
 
     0 0 0 <token> <holds> <first expiry ms>
 
-  It is valid while the lock has that token. Every version of the script scans before it grants
-  anything but a read, and every scan deletes the summary: versions 1 and 2 take it for an expired
-  ticket. So while it exists, the lock has no holder but readers.
+  It is valid while the lock has that token. The script scans before it grants anything but a read,
+  and every scan deletes the summary. So while it exists, the lock has no holder but readers.
 
   A release without waiters may not update `holds`, which is then too high. The first waiter scans,
   so the count is right when it decides whether a release can lead to a handoff.

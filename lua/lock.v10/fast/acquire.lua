@@ -78,6 +78,7 @@ if is_batch or not is_release then
           hash, last_range = read_hash(batch, key, is_read)
           is_new = hash and not hash[1]
         end
+        is_new = is_new and not is_closed(batch)
       end
       -- The queue needs no check, because a call that removes the last hold also hands the lock off.
       local is_free = is_new or last_range and not hash[3]
@@ -100,8 +101,15 @@ if is_batch or not is_release then
           call('HDEL', key, 'absent:0') -- see allow_writes
           batch.has_written = true
         end
+        if pins and is_free and not is_new then
+          call('HDEL', key, 'token') -- the key goes, and its expiry with it
+        end
         call('HSET', key, 'token', stored_token, ticket, hold)
-        if is_new or call('PTTL', key) < lease + QUEUE_TTL then
+        if pins then
+          if not is_free then
+            pin(key)
+          end
+        elseif is_new or call('PTTL', key) < lease + QUEUE_TTL then
           ttl = ttl or format_int(lease + HASH_TTL)
           call('PEXPIRE', key, ttl)
         end

@@ -5,8 +5,7 @@
   clients' clocks agree. A newcomer always joins at the tail, so no clock can favor one.
 
   A waiter that returns to an empty queue, or to a free lock, cannot know who else is missing. So it
-  starts a grace period in which they can return, as the field `rejoin:0.grace`. Versions before 8 do
-  not wait for it.
+  starts a grace period in which they can return, as the field `rejoin:0.grace`.
 
   That period stops every request, including those that would fit beside a reader or a job of a pool.
   So such a waiter starts it only if the hash is missing too, which shows that the server has lost data.
@@ -22,7 +21,7 @@ end
 local function restore_position(lock, request)
   -- Finds the first entry with a higher number. A short queue is scanned. A long one gets a binary search
   -- whose range grows from the head, where an evicted waiter belongs. Only that search can be misled by
-  -- entries that are out of order, such as those of earlier versions.
+  -- entries that are out of order, such as those of a client whose clock is wrong.
   local number, low, high, follower = tonumber(request.ticket:match(':(%d+)')), 0, 1e9, false
   local is_long = not lock.is_drained and redis.call('LINDEX', lock.queue_key, format_int(MAX_SCANNED_LENGTH))
   while low < high and not lock.is_drained do
@@ -41,7 +40,7 @@ local function restore_position(lock, request)
     request_recheck(lock, request.ticket, start_grace(lock, REJOIN_GRACE_FIELD, request))
   end
   allow_writes(lock)
-  -- An ACL that was written for an earlier version denies LINSERT. The waiter then joins at the tail.
+  -- If the ACL denies LINSERT, the waiter joins at the tail.
   local is_inserted = follower and tonumber(redis.pcall('LINSERT', lock.queue_key, 'BEFORE', follower, request.entry))
   local position = enqueue(lock, request, is_inserted and low)
 

@@ -1,0 +1,106 @@
+--[[
+  reclaim   renews a hold, and restores it if the server has lost it. It must be alone in its call
+
+  KEYS   the hash, the queue. The queue is left out while the cluster slot migrates
+  ARGV   reclaim, ticket, <permits> <limit> <lease ms> <owner>, <the holder's token> <the hold's age in ms>
+
+  Replies:
+    granted <token> <contended>
+    gone     the hold had ended before the loss, or the epoch is too old
+    closed   the server has been flushed again
+
+  Messages:
+    gone   for each hold that had ended before this one was granted
+
+  A restored hold has a leading zero on its `since`. Unlike a hold that has survived, it says nothing
+  about how recent the server's data is.
+]]
+
+local reclaim
+
+if ARGV[1] == 'reclaim' then
+  -- Returns the hash's token, or 0, and its holds by ticket. Expired ones may yet be reclaimed.
+  local function read_holds(lock)
+    local hash, stored, holds = redis.call('HGETALL', lock.key), 0, {}
+    for i = 1, #hash, 2 do
+      local hold = parse_hold(hash[i], hash[i + 1])
+      if hash[i] == 'token' and is_token(hash[i + 1], lock.now_us) then
+        stored = tonumber(hash[i + 1])
+      elseif not hold then
+        reject_foreign_data()
+      elseif hold.permits ~= '0' then
+        holds[hold.ticket] = hold
+      end
+    end
+    return stored, holds
+  end
+
+  local function is_rival(hold, request)
+    return owner_of(hold) ~= owner_of(request) and hold.ticket ~= kept_ticket(request.ticket)
+  end
+
+  -- Returns whether a hash that lacks the hold, but knows of its token range, shows that it has ended.
+  local function has_ended(request, token, stored, holds)
+    local used, has_survivor, has_younger_survivor = tonumber(request.permits), false, false
+    for _, hold in pairs(holds) do
+      if is_rival(hold, request) then
+        local has_survived = not hold.since:find('^0')
+        used = used + hold.permits
+        has_survivor = has_survivor or has_survived
+        has_younger_survivor = has_younger_survivor or has_survived and hold.since + 0 > request.since + 0
+      end
+    end
+    local fits = used <= tonumber(request.limit)
+    if stored > token then
+      -- A later range has begun, unless an upgrade or a multi-lock has only raised the token.
+      return not next(holds) or has_survivor or not fits
+    end
+    -- A semaphore can be full of holds that were released after the snapshot.
+    return not next(holds) or has_younger_survivor and not fits
+  end
+
+  -- A snapshot brings back holds that had ended before this one was granted.
+  local function remove_predecessors(lock, request, holds)
+    for ticket, hold in pairs(holds) do
+      local conflicts = request.permits == request.limit or hold.permits == hold.limit
+      if conflicts and ticket ~= PAUSE_TICKET and is_rival(hold, request) then
+        redis.call('HDEL', lock.key, ticket)
+        publish(lock.key, ticket, 'gone ' .. ticket)
+      end
+    end
+  end
+
+  function reclaim(lock, request)
+    local token, age = ARGV[4]:match('^(%d+) (%d+)$')
+    token, request.since = token + 0, '0' .. format_int(math.max(lock.now_ms - age, 0))
+    local stored, holds = read_holds(lock)
+    local own, is_outdated = holds[request.ticket], stored + TOKENS_PER_GRANT <= token
+
+    -- A grant deletes the expired holds that are in its way, so one that is still there has no successor.
+    if not if_live(lock, own) then
+      local began = tonumber(epoch:sub(4, 19)) or 0
+      if #epoch > 20 and tonumber(redis.pcall('HMGET', epoch:sub(21), 'began')[1] or 0) ~= began then
+        return 'closed'
+      elseif lock.now_us >= began + GATE * 1000 then
+        return 'gone' -- a later holder may have left no trace
+      elseif not own and not is_outdated and has_ended(request, token, stored, holds) then
+        return 'gone'
+      end
+    end
+
+    local is_exclusive = request.permits == request.limit
+    local range = format_int(math.max(stored, is_exclusive and token or token - TOKENS_PER_GRANT + 1))
+    allow_writes(lock)
+    write_hold(lock, range, request, request.lease, own)
+    if not own then
+      redis.call('HDEL', lock.key, SUMMARY_FIELD)
+      remove_predecessors(lock, request, is_outdated and holds or {})
+    end
+    local is_contended = not lock.queue_key or has_waiters(lock)
+    if lock.queue_key and is_contended and not own then
+      redis.call('LREM', lock.queue_key, '1', request.entry) -- from before its grant
+    end
+    return 'granted ' .. range .. (is_contended and ' 1' or ' 0')
+  end
+end
+

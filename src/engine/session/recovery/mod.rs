@@ -1,0 +1,147 @@
+//! Restores what the client relies on, after its server may have lost its data.
+//!
+//! The backend grants nothing meanwhile, and admits only renewals, reclaims and fenced values.
+//!
+//! | What | After the loss |
+//! |---|---|
+//! | A hold that is in use, including a volume lease | Is reclaimed, with its token |
+//! | A grant that no task has begun to use | Is requested again, because it may arrive too late to be reclaimed |
+//! | A cached value | Is confirmed by its next lookup, or loaded again. One that has lapsed is dropped: a snapshot can bring back a hold that a writer has revoked |
+//! | A waiter | Repeats its request once the backend reports a reconnect |
+//! | A job's record | Is written again, by the rules of [`records`] |
+
+mod records;
+
+use std::convert::identity;
+use std::sync::{Arc, Mutex, Weak};
+
+use futures_util::FutureExt;
+use futures_util::stream::{self, StreamExt};
+use tokio::time::timeout;
+
+pub use records::IfMissing;
+use records::{Record, Records};
+
+use super::Session;
+use super::release::deferred::defer;
+use super::renewal::apply_renewal;
+use super::retry::{RETRY_DELAY, retry_transient};
+use super::ticket::Ticket;
+use crate::protocol::timing::GATE;
+use crate::protocol::{DataLoss, LossKind, Result};
+use crate::sync::MutexExt;
+
+const MAX_CONCURRENT_REQUESTS: usize = 1000;
+
+/// What the client has told the server, apart from its tickets' requests.
+#[derive(Default)]
+pub struct Recovery {
+    records: Mutex<Records>,
+    assignments: Mutex<Vec<Assignment>>,
+}
+
+/// A hold whose owner is no longer that of its request.
+struct Assignment {
+    ticket: Weak<Ticket>,
+    owner: Arc<str>,
+}
+
+impl Recovery {
+    /// Notes a job's record that the server has accepted.
+    pub fn on_recorded(&self, name: &str, token: i64, value: &str, if_missing: IfMissing) {
+        let record = Record {
+            token,
+            value: value.into(),
+            if_missing,
+        };
+        self.records.lock_unpoisoned().remember(name, record);
+    }
+
+    pub(in crate::engine) fn on_assigned(&self, ticket: &Arc<Ticket>, owner: Arc<str>) {
+        let (mut assignments, ticket) =
+            (self.assignments.lock_unpoisoned(), Arc::downgrade(ticket));
+        assignments.retain(|it| it.ticket.strong_count() > 0 && !it.ticket.ptr_eq(&ticket));
+        assignments.push(Assignment { ticket, owner });
+    }
+
+    fn assigned_owner(&self, ticket: &Arc<Ticket>) -> Option<Arc<str>> {
+        let assignments = self.assignments.lock_unpoisoned();
+        let found = assignments.iter().find(|it| it.ticket.as_ptr() == Arc::as_ptr(ticket));
+        found.map(|it| it.owner.clone())
+    }
+}
+
+pub(super) fn start(session: &Arc<Session>, loss: DataLoss) {
+    let is_affected = |name: &str| session.backend.is_recovering(name);
+    let mut tickets = session.registry.filter(|it| is_affected(&it.request.lock));
+    // Marked before the holds are chosen, so that a task either uses its grant by then or never does.
+    tickets.iter().for_each(|ticket| ticket.on_data_lost());
+    for lapsed in tickets.extract_if(.., |it| it.has_lapsed() && !it.has_guard()) {
+        defer(session, &lapsed);
+    }
+    tickets.retain(|it| it.is_in_use() && !it.is_idle_entry());
+    // A lost lock costs more than a lost cache.
+    tickets.sort_by_key(|it| it.is_for_cache());
+
+    let records = {
+        let mut records = session.recovery.records.lock_unpoisoned();
+        if loss.kind == LossKind::Flush {
+            records.on_flushed(is_affected);
+        }
+        records.names(is_affected)
+    };
+    session.tasks.spawn(restore(session.clone(), tickets, records, loss));
+}
+
+async fn restore(
+    session: Arc<Session>,
+    holds: Vec<Arc<Ticket>>,
+    records: Vec<Arc<str>>,
+    loss: DataLoss,
+) {
+    let mut requests = Vec::new();
+    for ticket in holds {
+        requests.push(reclaim(&session, ticket).boxed());
+    }
+    for name in records {
+        requests.push(restore_record(&session, name).boxed());
+    }
+    let all = stream::iter(requests)
+        .for_each_concurrent(MAX_CONCURRENT_REQUESTS, identity)
+        .boxed();
+    // By then the server refuses to restore a hold, and its next renewal decides.
+    let _ = timeout(GATE, all).await;
+    drop(loss);
+}
+
+async fn reclaim(session: &Arc<Session>, ticket: Arc<Ticket>) {
+    let _ = until_answered(|| async {
+        let Some(mut claim) = ticket.claim() else {
+            return Ok(());
+        };
+        claim.request.owner = session.recovery.assigned_owner(&ticket).or(claim.request.owner);
+        let sent_at = ticket.now();
+        let reply = session.backend.reclaim(&claim).await?;
+        apply_renewal(session, &ticket, reply, sent_at);
+        Ok(())
+    })
+    .await;
+}
+
+async fn restore_record(session: &Session, name: Arc<str>) {
+    let _ = until_answered(|| async {
+        let stored = session.backend.read_fenced(&name).await?;
+        let record =
+            session.recovery.records.lock_unpoisoned().replacement(&name, stored.as_deref());
+        // The server keeps a record with a larger token.
+        if let Some(Record { token, value, .. }) = record {
+            session.backend.write_record(&name, token, &value).await?;
+        }
+        Ok(())
+    })
+    .await;
+}
+
+async fn until_answered<F: Future<Output = Result<()>>>(request: impl Fn() -> F) -> Result<()> {
+    retry_transient(GATE, |_| Some(RETRY_DELAY), request).await
+}
