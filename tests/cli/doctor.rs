@@ -61,6 +61,7 @@ async fn reports_an_eviction_policy_as_json() -> Result {
         .server
         .connection()
         .ok(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
+    fixture.server.connection().ok(&["CONFIG", "SET", "maxmemory", "1gb"]);
     let outcome = fixture.run("doctor --json").await?;
     let mut failures: Vec<Value> = serde_json::from_str(&outcome.assert_code(1).stdout)?;
     failures.retain(|finding| finding["ok"] == false);

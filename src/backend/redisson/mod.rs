@@ -330,7 +330,9 @@ impl Backend for RedissonBackend {
 
     #[cfg(feature = "cli")]
     async fn diagnose(&self) -> Result<Vec<crate::protocol::Check>> {
-        Ok(super::redis::sentinel::diagnose(&self.config.discovery).await)
+        let mut checks = super::redis::diagnose::storage::run(&self.router, &self.config).await;
+        checks.extend(super::redis::sentinel::diagnose(&self.config.discovery).await);
+        Ok(checks)
     }
 }
 

@@ -164,6 +164,10 @@ impl Backend for Quorum {
     async fn diagnose(&self) -> Result<Vec<Check>> {
         let text =
             "partitions: cannot cause two holders (row \"Redlock\" in docs/backends/redis.md)";
-        Ok(vec![Check::Passed(text.to_owned())])
+        let members = self.members.all().iter();
+        let mut checks =
+            try_join_all(members.map(|member| member.backend.diagnose())).await?.concat();
+        checks.push(Check::Passed(text.to_owned()));
+        Ok(checks)
     }
 }

@@ -50,8 +50,6 @@ impl ServerInfo<'_> {
     fn check_all(&self, requested_at: SystemTime) -> Vec<Finding> {
         vec![
             self.version(),
-            self.check_memory(),
-            self.check_persistence(),
             self.check_replication(),
             self.check_clock(requested_at),
         ]
@@ -65,45 +63,6 @@ impl ServerInfo<'_> {
                 self.field("redis_version").unwrap_or_default()
             ),
         })
-    }
-
-    fn check_memory(&self) -> Finding {
-        let Some(policy) = self.field("maxmemory_policy") else {
-            return Finding::fail(
-                "memory: no eviction policy reported (check that eviction is off)",
-            );
-        };
-        let used = self.nonzero("used_memory").unwrap_or_default();
-        if policy != "noeviction" {
-            Finding::fail(format!(
-                "memory: maxmemory-policy {policy} can evict held locks (set it to noeviction)"
-            ))
-        } else if self.nonzero("maxmemory").is_some_and(|limit| used > limit / 10 * 9) {
-            Finding::fail(
-                "memory: over 90% used, and a full server rejects new locks (raise maxmemory)",
-            )
-        } else {
-            Finding::pass(
-                "memory: noeviction, so a full server rejects new locks but keeps held ones",
-            )
-        }
-    }
-
-    fn check_persistence(&self) -> Finding {
-        let failed = |name| self.field(name) == Some("err");
-        if failed("rdb_last_bgsave_status") || failed("aof_last_write_status") {
-            Finding::fail(
-                "persistence: the last disk write failed, so the server may reject locks \
-                 (check its log)",
-            )
-        } else if self.field("aof_enabled") == Some("1") {
-            Finding::pass("persistence: AOF is on, so a restart loses only the last second")
-        } else {
-            Finding::warn(
-                "persistence: AOF is off, so a restart loses held locks \
-                 (keep the server down for the longest lease)",
-            )
-        }
     }
 
     fn check_replication(&self) -> Finding {

@@ -1,8 +1,10 @@
 //! The checks that `lockwright doctor` runs on a Redis deployment.
 //!
 //! They tell what a partition can do, whether a client can see which writes a failover has lost, and
-//! whether the ACL lets a fair waiter return to its position. The Sentinels and the Redisson format
-//! have their checks in their own modules.
+//! whether the ACL lets a fair waiter return to its position. The [`storage`], the Sentinels
+//! and the Redisson format have their checks in their own modules.
+
+pub mod storage;
 
 use super::config::{Discovery, ServerConfig};
 use super::keys::Keys;
@@ -16,13 +18,19 @@ use crate::url::Topology;
 
 #[allow(dead_code, reason = "used only by the CLI")]
 pub async fn run(router: &Router, keys: &Keys, config: &ServerConfig) -> Vec<Check> {
+    let storage = storage::run(router, config).await;
+    // The other checks do not apply to a server of a Redlock client.
+    if config.voters.is_some() {
+        return storage;
+    }
     let redisson_locks = redisson::check_for_locks(router, keys.namespace()).await;
     let partitions = check_partitions(config, &router.server_info().await);
     let sentinels = sentinel::diagnose(&config.discovery).await;
     let rejoin = check_rejoin(router, keys).await;
     let offsets = check_offsets(router, &config.discovery).await;
-    partitions
+    storage
         .into_iter()
+        .chain(partitions)
         .chain(offsets)
         .chain(sentinels)
         .chain(rejoin)
@@ -159,7 +167,7 @@ mod tests {
 
     #[test]
     fn each_deployment_gets_a_row_that_the_manual_has() {
-        let manual = include_str!("../../../docs/backends/redis.md");
+        let manual = include_str!("../../../../docs/backends/redis.md");
         let two = "role:master\r\nconnected_slaves:2\r\n";
         let guarded = &format!("{two}min_slaves_good_slaves:2\r\n");
         for (row, expected) in [
