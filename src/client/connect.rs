@@ -34,6 +34,8 @@ use crate::protocol::{BackendError, Event, Feature, TicketInfo};
 ///
 /// # Backend notes
 ///
+/// * **Redis** grants nothing for up to 4 s when it is new or may have lost data, and connecting
+///   waits for that time to end. A new server on loopback takes about 0.3 s.
 /// * **Redlock** clients must all use the same host names and the same lease. A server votes only
 ///   once it has been up for one lease, and connecting fails until a majority can vote.
 /// * **Redisson** treats `lock`, `fair_lock` and `rw_lock` of one name as different kinds of lock,
@@ -48,7 +50,8 @@ use crate::protocol::{BackendError, Event, Feature, TicketInfo};
 /// * [`ConnectError::Invalid`] if the URL or an option is invalid, or outside a tokio runtime.
 /// * [`ConnectError::Unavailable`] if no server responds within
 ///   [`unavailable_after`](Self::unavailable_after).
-/// * [`ConnectError::Refused`] if the server rejects the client.
+/// * [`ConnectError::Refused`] if the server rejects the client, or is a Redis that can evict any
+///   key (see `allow_eviction`).
 #[must_use = "the client does not connect until this is awaited"]
 pub struct Connect {
     pub(super) options: Options,
@@ -145,7 +148,8 @@ impl Connect {
     /// Sets how long connecting, and each later request, is retried while the backend does not
     /// respond.
     ///
-    /// This does not limit the wait for a contended lock. The default is 10 seconds.
+    /// This does not limit the wait for a contended lock, or the 4 s in which Redis grants nothing
+    /// after a restart or a failover. The default is 10 seconds.
     pub fn unavailable_after(mut self, limit: Duration) -> Self {
         self.options.unavailable_after = Some(limit.into());
         self

@@ -214,6 +214,7 @@ impl Client {
     ///
     /// This is meant for monitoring: it sends one request, does not retry, and returns within two
     /// seconds. On Redlock it needs a majority, and on Redis Cluster it reaches one shard.
+    /// It fails while Redis grants nothing, which lasts up to 4 s after a restart, a failover or a flush.
     ///
     /// Keep it out of readiness and liveness checks: during an outage, it fails in every process at once.
     ///

@@ -239,6 +239,8 @@ impl Guard {
     /// and can still be re-entered. In the Redisson format, if several of them call this, a request that timed
     /// out can arrive late and restore its shorter duration.
     ///
+    /// A kept lock has no holder to reclaim it, so it ends if the backend loses its data.
+    ///
     /// On Redlock, the lock is freed early if a majority of the servers restarts meanwhile, even one at a time,
     /// because a kept lock is not renewed. A server that missed the request counts as restarted.
     ///

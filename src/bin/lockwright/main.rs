@@ -81,13 +81,17 @@ enum Command {
     /// is ignored) names another namespace, or if a job's record is ahead or misread, or the records
     /// cannot be scanned. That scan takes at most 5s.
     ///
-    /// On Redis, it also fails if maxmemory-policy is unreported or not noeviction, over 90% of
-    /// maxmemory is used, the last RDB or AOF write failed, there are two or more replicas and no
-    /// min-replicas-to-write, or the server's clock is off by a second or more.
+    /// On Redis, it also fails if the server can evict held locks. That takes a memory limit, and a
+    /// maxmemory-policy of allkeys-* (only a warning with allow_eviction=true), or of volatile-* on
+    /// Redlock and redisson://. It fails too if over 90% of maxmemory is used under noeviction, the
+    /// last RDB or AOF write failed, there are two or more replicas and no min-replicas-to-write, or
+    /// the server's clock is off by a second or more.
     ///
-    /// On Redis, it also warns if AOF is off, there are replicas (a failover can lose locks), a
-    /// partition can cause two holders, or the server does not report its clock. Except on Redlock,
-    /// it warns if a scan of at most 5s finds Redisson's locks, which native keys do not exclude.
+    /// On Redis, it also warns if AOF is off, there are replicas (a failover can admit two holders),
+    /// a partition can cause two holders, or the server does not report its eviction policy or its
+    /// clock. It warns that a loss of data can go unnoticed if the server's identity is hidden or
+    /// differs between two connections, or if scripts cannot notice a flush. Except on Redlock, it
+    /// warns if a scan of at most 5s finds Redisson's locks, which native keys do not exclude.
     /// Without the permission +hscan, it sees only their queue, token and reader keys.
     Doctor,
     Dashboard(dashboard::Dashboard),
