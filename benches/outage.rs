@@ -20,7 +20,8 @@ const OUTAGE_SECONDS: u32 = 60;
 const SECONDS_PER_ROW: u32 = 10;
 
 const MAX_LATENCY: Duration = Duration::from_millis(10);
-const MAX_RECOVERY: Duration = Duration::from_secs(2);
+/// Includes the 4 s for which a restarted server waits for its holders.
+const MAX_RECOVERY: Duration = Duration::from_secs(6);
 /// From the first row of the outage to the last. That is 40 bytes for each request in between.
 const MAX_GROWTH_KB: u64 = 1000;
 

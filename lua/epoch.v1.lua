@@ -79,7 +79,10 @@ local function subscribers(name)
 end
 
 local function have_all_recovered()
-  local missing, channels = subscribers(channel) or math.huge, recovered_clients()
+  local missing, channels = subscribers(channel), recovered_clients()
+  if not missing then
+    return false
+  end
   for i = 1, #channels do
     missing = missing - (subscribers(channels[i]) or 0) -- one that has left makes up for no other
   end
@@ -87,7 +90,7 @@ local function have_all_recovered()
 end
 
 -- Of several clients that ask for a replacement at once, one is enough.
-local is_replaced = began and begin == 'anew' and math.abs(now - began) > FULL_WAIT / 8
+local is_replaced = began and begin == 'anew' and math.max(now - began, began - now) > FULL_WAIT / 8
 local has_clock_stepped_back = began and not is_open and now < began + 0
 if not began and begin == '' then
   return { 'missing' }
@@ -127,4 +130,4 @@ local pause = FULL_WAIT - age
 if wait == 'brief' then
   pause = age < BRIEF_WAIT and BRIEF_WAIT - age or math.min(pause, age / 4)
 end
-return { 'closed', began, wait, format_int(math.ceil(pause / 1000)) }
+return { 'closed', began, wait, format_int(math.floor(pause / 1000) + 1) }

@@ -187,7 +187,8 @@ async fn names() -> Result {
         (server_memory(&server) - server_before) / NAMES as f64,
         (resident_memory()? - client_before) / NAMES as f64,
     );
-    while server.connection().ok(&["DBSIZE"]).int() > 0 {
+    // The epoch's key stays.
+    while server.connection().ok(&["DBSIZE"]).int() > 1 {
         sleep(Duration::from_secs(1)).await;
     }
     println!(

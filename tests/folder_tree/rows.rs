@@ -143,7 +143,7 @@ async fn host_fails(fleet: &mut Fleet, fail: fn(&Network)) -> Result<()> {
 async fn redis_restarts(fleet: &mut Fleet) -> Result<()> {
     lift_statement_timeout(fleet).await?;
     let write = fleet.block(BLOCK_DEEPEST_LEVEL, rename).await?;
-    fleet.redis.restart();
+    fleet.redis.lose_locks();
     let error = with_timeout("the write", write.caller).await?.unwrap_err();
     let is_interrupted = matches!(error.downcast_ref(), Some(LockError::Interrupted { .. }));
     assert!(is_interrupted, "{error:#}");

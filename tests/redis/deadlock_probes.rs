@@ -88,9 +88,10 @@ async fn acl_that_denies_probes_does_not_suspend_batching() -> Result {
     const BURST: u64 = 200;
     let server = Server::start();
     // The second pattern admits the random name with which the client checks its connection.
+    let keys = "~lockwright:{shop:* ~lockwright:{web-* ~lockwright:{lockwright:epoch:*";
     command(
         &server,
-        "ACL SETUSER shop on >rose &* +@all ~lockwright:{shop:* ~lockwright:{web-*",
+        &format!("ACL SETUSER shop on >rose &* +@all {keys}"),
     );
     let url = server.url().replace("//", "//shop:rose@");
     let client = Client::connect(url).name("web").await?;

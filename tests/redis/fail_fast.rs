@@ -57,8 +57,9 @@ async fn refused_acquires_leave_nothing_to_send() -> Result {
     server.restart();
     wait_for_recovery(&lock(1000)).await;
     client.close().await;
-    let calls = server.script_calls();
-    assert!(calls < 10, "{calls} script calls");
+    // Every release runs this command. The calls that ask about the epoch do not.
+    let calls = server.command_calls(&["exists"]);
+    assert!(calls < 10, "{calls} releases");
     Ok(())
 }
 
@@ -84,20 +85,21 @@ async fn hung_server_is_noticed_and_gets_the_releases_later() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn loss_is_reported_after_a_restart_and_by_a_release() -> Result {
-    let mut server = Server::start();
+async fn loss_is_reported_after_a_reconnect_and_by_a_release() -> Result {
+    let server = Server::start();
     let lock = patient_client(server.url()).await?.lock("a").fail_fast();
     let is_forgotten = |result| matches!(result, Err::<(), _>(LockError::Interrupted { reason, .. }) if reason == LossReason::Forgotten);
-    let flushed = lock.call(async |_| {
-        command(&server, "FLUSHALL");
+    let deleted = lock.call(async |_| {
+        command(&server, "DEL lockwright:{a}");
         Ok(())
     });
-    assert!(is_forgotten(flushed.await));
-    let restarted = lock.call(async |_| {
-        server.restart();
+    assert!(is_forgotten(deleted.await));
+    let reconnected = lock.call(async |_| {
+        command(&server, "DEL lockwright:{a}");
+        command(&server, "CLIENT KILL TYPE pubsub");
         std::future::pending().await
     });
-    assert!(is_forgotten(with_timeout("the loss", restarted).await));
+    assert!(is_forgotten(with_timeout("the loss", reconnected).await));
     Ok(())
 }
 
@@ -173,7 +175,7 @@ async fn other_shards_are_unaffected() -> Result {
     held.unlock().await?;
     let _held = with_timeout("the handoff", waiter).await??;
     // Only the reply to its release reveals that a name on a live shard was lost.
-    cluster.ok(0, "FLUSHALL");
+    cluster.ok(0, "DEL lockwright:{%7Bb%7D2}");
     assert!(with_timeout("unlock", both.unlock()).await.is_err());
 
     let any = tokio::spawn(client.lock_any(["a", "c"]).fair().fail_fast().lock());

@@ -18,6 +18,9 @@ pub const MARGIN: Duration = SECOND;
 /// Allowance for scheduling delays while several servers share a busy machine.
 pub const FAILOVER_MARGIN: Duration = Duration::from_secs(2);
 
+/// How long a new primary grants nothing.
+pub const GATE: Duration = Duration::from_secs(4);
+
 pub async fn connect(url: String) -> Client {
     Client::connect(url).await.expect("connect to the server")
 }

@@ -334,7 +334,7 @@ async fn holder_reconnects_to_a_full_server() -> Result {
     command(&server, "CONFIG SET maxmemory 0");
     eventually("both clients to subscribe again", || {
         let clients = server.clients();
-        clients.len() == 2 && clients.iter().all(|client| client["sub"] == "1")
+        clients.len() == 2 && clients.iter().all(|client| client["sub"] == "2")
     })
     .await;
     for guard in guards {

@@ -114,7 +114,10 @@ async fn each_lock_and_client_has_one_receipt_that_expires() -> Result {
     let locks = clients.iter().flat_map(|client| ["a", "b"].map(|name| client.fair_lock(name)));
     try_join_all(locks.cycle().take(200).map(write)).await?;
     assert_eq!(receipts(&server).len(), 4);
-    assert_eq!(command(&server, "DBSIZE").int(), 4 + 2);
+    assert_eq!(
+        command(&server, "KEYS lockwright:{[ab]}*").items().len(),
+        4 + 2
+    );
     for key in receipts(&server) {
         assert_eq!(command(&server, &format!("HLEN {key}")).int(), 1);
         assert!((1..=60_000).contains(&command(&server, &format!("PTTL {key}")).int()));
@@ -195,7 +198,10 @@ async fn receipts_are_removed_one_by_one_if_their_batch_is_rejected() -> Result 
     let client = connect_with_keys(&server, "~lockwright:*").await?;
     write(client.lock("a")).await?;
     let denied = receipts(&server).remove(0);
-    command(&server, "ACL SETUSER worker resetkeys ~lockwright:{[0-9]*");
+    command(
+        &server,
+        "ACL SETUSER worker resetkeys ~lockwright:{[0-9]* ~lockwright:{lockwright:*",
+    );
     write_each(&client, 1..MAX_RECEIPTS + SPARE_WRITES).await?;
     assert_receipts_fall_to(&server, 1 + SPARE_WRITES).await;
     assert!(receipts(&server).contains(&denied));
@@ -314,7 +320,8 @@ async fn documented_acl_admits_receipts() -> Result {
 #[ignore = "needs Redis"]
 async fn acl_that_denies_receipts_fails_no_write_and_no_other_request() -> Result {
     let server = Server::start();
-    let keys = "~lockwright:{*} ~lockwright:{*}:queue ~lockwright:{*}:fenced";
+    let keys =
+        "~lockwright:{*} ~lockwright:{*}:queue ~lockwright:{*}:fenced ~lockwright:{lockwright:*";
     let client = connect_with_keys(&server, keys).await?;
     let other = connect(server.url()).await?;
     let section = async |number: usize| {
@@ -334,7 +341,7 @@ async fn acl_that_denies_receipts_fails_no_write_and_no_other_request() -> Resul
 
     // A client that has yet to be denied still reports a loss at once.
     let running = Running::start(connect_with_keys(&server, keys).await?.lock("a")).await?;
-    command(&server, "FLUSHALL");
+    command(&server, "DEL lockwright:{a}");
     assert!(is_forgotten(&running.end().await));
     Ok(())
 }
@@ -381,7 +388,12 @@ impl BeforeFailover {
         let ticket = write_receipt(primary, client, released, &receipt).await?;
         let mut connection = primary.connection();
         connection.ok(&["HDEL", &format!("lockwright:{{{released}}}"), &ticket]);
-        connection.ok(&["DEL", &format!("lockwright:{{{lost}}}")]);
+        // A hash with its token and without its hold shows that the hold has ended.
+        let key = format!("lockwright:{{{lost}}}");
+        let fields = connection.ok(&["HKEYS", &key]).strings();
+        for field in fields.iter().filter(|it| *it != "token") {
+            connection.ok(&["HDEL", &key, field]);
+        }
         assert_eq!(connection.ok(&["WAIT", "1", "20000"]).int(), 1);
         Ok(Self(writes))
     }

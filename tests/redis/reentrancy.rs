@@ -76,7 +76,7 @@ async fn keeping_a_reentry_reports_undetected_loss() -> Result {
         owner.scope(lock.lock()).await?,
         owner.scope(lock.lock()).await?,
     );
-    crate::harness::command(&server, "FLUSHALL");
+    crate::harness::command(&server, "DEL lockwright:{a}");
     assert_eq!(
         inner.keep_for(60 * SECOND).await,
         Err(lockwright::LockError::Lost)

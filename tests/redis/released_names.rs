@@ -31,7 +31,11 @@ async fn released_name_keeps_a_small_key_for_a_minute_beyond_its_lease() -> Resu
         .buffer_unordered(8)
         .try_collect::<()>()
         .await?;
-    assert_eq!(command(&server, "DBSIZE").int(), NAMES as i64 + 1);
+    assert_eq!(
+        command(&server, "DBSIZE").int(),
+        NAMES as i64 + 2,
+        "with `first` and the epoch"
+    );
     let bytes = (used_memory() - before) / NAMES;
     println!("{bytes} bytes per name");
     assert!((100..400).contains(&bytes), "{bytes} bytes per name");

@@ -112,16 +112,16 @@ async fn lost_lock_is_logged_once_with_name_token_and_reason() -> Result {
                 drop(guard);
             }
             "data loss detected by unlock" => {
-                command("FLUSHALL");
+                command("DEL lockwright:{a}");
                 assert!(guard.unlock().await.is_err());
             }
             "data loss detected by keep_for" => {
-                command("FLUSHALL");
+                command("DEL lockwright:{a}");
                 assert!(guard.keep_for(SECOND).await.is_err());
             }
             _ => {
                 if reason == "forgotten" {
-                    command("FLUSHALL");
+                    command("DEL lockwright:{a}");
                 }
                 with_timeout("the loss notification", guard.lost()).await;
                 eventually("the log event", || lost() > 0).await;

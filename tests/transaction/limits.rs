@@ -12,7 +12,7 @@ async fn enclosing_call_that_loses_its_lock_hides_a_commit() -> Result<()> {
     let (blocker, write) = (world.block_commit(1).await?, world.a.write(1));
     let job = tokio::spawn(world.a.client.lock("job").call(|_| write));
     world.until_commit_is_blocked().await;
-    world.redis.restart();
+    world.redis.lose_locks();
     assert!(matches!(
         lock_error(&job.await?),
         LockError::Interrupted { .. }
@@ -49,7 +49,7 @@ async fn read_before_the_transaction_is_not_fenced() -> Result<()> {
     let blocker = world.block_commit(1).await?;
     let first = tokio::spawn(world.a.write(1));
     world.until_commit_is_blocked().await;
-    world.redis.restart();
+    world.redis.lose_locks();
     let guard = world.b.cache.write(&0).await?;
     let early = version(&world.admin, 0).await?;
     drop(blocker);

@@ -230,7 +230,7 @@ async fn fence_is_shared_with_code_written_by_hand() -> Result<()> {
     let forms = [write_by_hand, write_to_shared_fence];
     for (id, first, second) in [(10, forms[0], forms[1]), (20, forms[1], forms[0])] {
         let first = Paused::start(|pause| first(&world.a, id, pause)).await;
-        world.redis.restart();
+        world.redis.lose_locks();
         let second = tokio::spawn(second(&world.b, id + 1, async { Ok(()) }.boxed()));
         world.until_fence_is_awaited().await;
         // Written by hand, it returns `Interrupted` although it commits.

@@ -9,7 +9,7 @@ use super::release::{deferred, yield_to_waiter};
 use super::renewal::{renew, renew_entries};
 use super::ticket::Ticket;
 use super::{Session, recovery};
-use crate::protocol::{Event, Operation, Request};
+use crate::protocol::{Event, LossKind, Operation, Request};
 use crate::telemetry;
 
 pub fn spawn(session: &Arc<Session>, mut events: UnboundedReceiver<Event>) {
@@ -69,7 +69,10 @@ fn handle_event(session: Arc<Session>, event: Event) {
         Event::Unreachable => session.link.on_disconnected(),
         Event::PrimaryChanged(lost) => session.waiting.observer.on_primary_changed(&session, lost),
         Event::DataLost(loss) => {
-            session.link.on_disconnected();
+            // A connection that has yet to be used is no outage.
+            if loss.kind != LossKind::BeforeFirstUse {
+                session.link.on_disconnected();
+            }
             recovery::start(&session, loss);
         }
         Event::Reconnected => {

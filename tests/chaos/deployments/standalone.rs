@@ -46,10 +46,6 @@ impl Deployment for Standalone {
         self.network.paths(worker)
     }
 
-    fn may_lose_data(fault: Fault) -> bool {
-        matches!(fault, Fault::Restart | Fault::FlushData)
-    }
-
     async fn inject(&mut self, fault: Fault, target: Target) {
         match fault {
             Fault::Restart => self.server.restart(),

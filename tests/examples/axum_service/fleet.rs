@@ -147,7 +147,7 @@ async fn no_stale_price_with_locks_in_redis() -> Result {
     with_timeout("a write", async {
         while fleet.database.fenced(NAME).get().await?.as_deref() != Some("6") {
             fleet.abandon_write(6).await?;
-            redis.restart();
+            redis.lose_locks();
             request(fleet.readers[0].port, GET, JSON, "").await?;
             fleet.settled_price().await?;
             fleet.wait_for_writer().await?;

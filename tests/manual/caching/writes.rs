@@ -158,10 +158,15 @@ async fn host_fails<S: CachedRow>(fleet: &mut Fleet<S>, fail: fn(&Network)) -> R
 async fn redis_restarts(fleet: &mut Fleet<impl CachedRow>) -> Result<()> {
     let write = fleet.block(AT_COMMIT, fleet.victim.write()).await?;
     fleet.servers.redis.restart();
-    assert_eq!(fleet.survivor.price().await?, 100);
-    fleet.unblock().await?;
-    finish("the write", write).await??;
-    assert_eq!(fleet.survivor.price().await?, 120);
+    // The write keeps its lock, so the lookup queues behind it.
+    let commit = async {
+        let mut admin = fleet.servers.redis.connection();
+        let is_queued = async || Ok(!admin.ok(&["KEYS", "*:queue"]).items().is_empty());
+        until("the lookup to wait", is_queued).await?;
+        fleet.unblock().await?;
+        finish("the write", write).await?
+    };
+    assert_eq!(tokio::try_join!(fleet.survivor.price(), commit)?.0, 120);
     Ok(())
 }
 

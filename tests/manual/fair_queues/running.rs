@@ -23,7 +23,7 @@ use super::*;
 #[ignore = "needs Redis"]
 fn later_jobs_run_in_order_after_each_failure() {
     run_each(&Failure::ALL, async |failure| {
-        let (mut redis, mut network) = (Server::start(), Network::default());
+        let (redis, mut network) = (Server::start(), Network::default());
         let queue = Queue::at(redis.url()).await?;
         let mortal = Client::connect(network.route(&queue.url)).lease(6 * SECOND);
         match failure {
@@ -49,7 +49,7 @@ fn later_jobs_run_in_order_after_each_failure() {
             }
             Failure::RedisRestarts => {
                 let host = Client::connect(&queue.url).await?;
-                let first = overtake_first_job(&queue, &host, || redis.restart()).await?;
+                let first = overtake_first_job(&queue, &host, || redis.lose_locks()).await?;
                 finish_without_lock(&queue, first).await?;
             }
         }
@@ -60,13 +60,22 @@ fn later_jobs_run_in_order_after_each_failure() {
 /// Row of fair-queues.md: Redis loses its data in a restart or a failover
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn later_jobs_overlap_a_job_whose_lock_a_failover_has_lost() -> Result<()> {
+async fn job_keeps_a_lock_that_the_new_primary_lacks() -> Result<()> {
     let mut redis = Failover::start(Route::Sentinel).await;
     let queue = Queue::at(redis.url()).await?;
     let host = Client::connect(&queue.url).await?;
     redis.promote().await;
-    let first = overtake_first_job(&queue, &host, || redis.finish()).await?;
-    finish_without_lock(&queue, first).await
+    let first = queue.submit_paused(&host, 1).await?;
+    let last = submit_later_jobs(&queue).await?;
+    redis.finish();
+    // Any grant shows that the queue has resumed.
+    queue.healthy.lock("another").await?.unlock().await?;
+    assert_eq!(queue.events(), [Started(1)]);
+    queue.resume();
+    result_of(first).await?;
+    result_of(last).await?;
+    assert_eq!(queue.events(), in_turn(&[1, 2, 3]));
+    Ok(())
 }
 
 /// Returns the caller of the last one.

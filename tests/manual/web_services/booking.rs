@@ -49,7 +49,7 @@ async fn fence_stops_the_second_holder_after_a_restart_of_redis(handlers: Handle
         deployment.host(handlers).await?,
     );
     let mut request = deployment.start_booking(&first, 1).await?;
-    deployment.servers.redis.restart();
+    deployment.servers.redis.lose_locks();
 
     let overlap = async {
         deployment.servers.until_blocked(2).await?;

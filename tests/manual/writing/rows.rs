@@ -304,7 +304,7 @@ impl Case {
 
     async fn redis_restarts(&mut self) -> Result<()> {
         let Shipping { caller, reply } = self.start_shipping().await;
-        self.servers.redis.restart();
+        self.servers.redis.lose_locks();
         // A new client has no backoff to wait for.
         let second = Host::connect(&self.servers.redis.url(), &self.servers.database_url).await?;
         self.parcel

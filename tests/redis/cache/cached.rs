@@ -215,7 +215,8 @@ async fn failed_shard_affects_only_its_own_keys() -> Result {
 #[ignore = "needs Redis"]
 async fn cache_can_be_cleared_once_the_acl_allows_it() -> Result {
     let server = Server::start();
-    let rules = "+@all allchannels ~lockwright:{c:* ~lockwright:{app-*";
+    let rules =
+        "+@all allchannels ~lockwright:{c:* ~lockwright:{app-* ~lockwright:{lockwright:epoch:*";
     command(&server, &format!("ACL SETUSER app on >secret {rules}"));
     let url = server.url().replace("://", "://app:secret@");
     let cache = Client::connect(url).name("app").await?.cache("c", 10).lease(3 * SECOND);

@@ -39,15 +39,14 @@ async fn cold_page_takes_few_script_calls() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn restart_that_outlasts_the_lease_reloads_only_what_was_written() -> Result {
-    let mut server = Server::start();
+async fn outage_that_outlasts_the_lease_reloads_only_what_was_written() -> Result {
+    let server = Server::start();
     let cache = connect(server.url()).await.cache("c", 100).lease(3 * SECOND);
     assert_eq!(page(&cache, 50).await?, [50]);
-    command(&server, "SAVE");
-    server.kill();
+    server.signal("STOP");
     sleep(4 * SECOND).await;
     assert_eq!(cache.get_if_cached("0"), None);
-    server.restart();
+    server.signal("CONT");
     connect(server.url()).await.rw_lock("c:7").write().await?.unlock().await?;
     let before = server.script_calls();
     assert_eq!(page(&cache, 50).await?, [1]);
@@ -96,9 +95,10 @@ async fn write_on_a_former_primary_is_repeated_on_the_new_one() -> Result {
 #[ignore = "needs Redis"]
 async fn acl_for_the_keys_alone_still_allows_caching() -> Result {
     let server = Server::start();
+    let keys = "~lockwright:{c:* ~lockwright:{app-* ~lockwright:{lockwright:epoch:*";
     command(
         &server,
-        "ACL SETUSER app on >secret +@all allchannels ~lockwright:{c:* ~lockwright:{app-*",
+        &format!("ACL SETUSER app on >secret +@all allchannels {keys}"),
     );
     let url = server.url().replace("://", "://app:secret@");
     let cache = Client::connect(url).name("app").await?.cache("c", 10);

@@ -198,7 +198,10 @@ async fn failed_repetition_is_tried_again_after_the_next_failover() -> Result {
     let _busy = writer.lock("app-busy").await?;
     servers.promote().await;
     cache(&writer, "lost").write("a").await?.unlock().await?;
-    command(second, "ACL SETUSER default resetkeys ~lockwright:{app-*");
+    command(
+        second,
+        "ACL SETUSER default resetkeys ~lockwright:{app-* ~lockwright:{lockwright:epoch:*",
+    );
     start_log(second);
     proxy.redirect_after(0, second.port());
     proxy.disconnect();

@@ -171,7 +171,10 @@ async fn requests_do_not_wait_for_earlier_replies() {
         sleep(10 * MILLI).await;
     }
     tokio::time::resume();
-    eventually("all requests", || command(&server, "DBSIZE").int() == 10).await;
+    eventually("all requests", || {
+        command(&server, "KEYS lockwright:{?}").items().len() == 10
+    })
+    .await;
 }
 
 #[tokio::test]

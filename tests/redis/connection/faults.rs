@@ -142,7 +142,8 @@ async fn invalid_messages_are_ignored() -> Result {
             "gone \u{1f512} lockwright:{{a}}".to_owned(),
             "x".repeat(1 << 16),
         ] {
-            assert_eq!(admin.ok(&["PUBLISH", &channel, &text]).int(), 1);
+            let subscribers = if channel.contains(":all:") { 2 } else { 1 };
+            assert_eq!(admin.ok(&["PUBLISH", &channel, &text]).int(), subscribers);
         }
     }
     sleep(SECOND / 2).await;

@@ -142,13 +142,15 @@ async fn deployment_after_a_loss_of_data_repeats_nothing() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn restart_without_data_cancels_a_run_which_is_then_retried() -> Result {
+async fn run_continues_through_a_restart_without_data() -> Result {
     let (mut server, mut job) = (Server::start(), Job::new());
     let host = job.host(&server.url(), LONG_LEASE)?;
-    let mut run = job.next_run().await;
+    let run = job.next_run().await;
     server.restart();
-    with_timeout("the cancellation", run.succeed.closed()).await;
-    assert_eq!(job.finish(&host.client).await?, 1);
+    let rival = Client::connect(server.url()).await?;
+    assert!(rival.lock("job").try_lock().await?.is_none());
+    assert!(run.succeed.send(()).is_ok(), "the run was cancelled");
+    assert_eq!(job.finish(&host.client).await?, 0);
     Ok(())
 }
 

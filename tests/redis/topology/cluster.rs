@@ -111,7 +111,7 @@ async fn acquire_and_release(lock: Lock) -> Result {
 
 /// Returns the number of pub/sub connections to `node`.
 fn subscriber_count(node: &Server) -> usize {
-    node.clients().iter().filter(|client| client["sub"] == "1").count()
+    node.clients().iter().filter(|client| client["sub"] != "0").count()
 }
 
 #[tokio::test]

@@ -51,7 +51,7 @@ impl SplitBrain {
 }
 
 fn client_count(server: &Server) -> usize {
-    command(server, "PUBSUB CHANNELS lockwright:*").items().len()
+    command(server, "PUBSUB NUMSUB lockwright:wake:all:0").items()[1].int() as usize
 }
 
 #[tokio::test]
@@ -75,7 +75,7 @@ async fn clients_leave_a_deposed_primary_whichever_sentinel_is_cut_off() -> Resu
     for (index, client) in clients.iter().enumerate() {
         let _guard = client.lock(index.to_string()).await?;
     }
-    assert_eq!(command(&servers.old, "DBSIZE").int(), 0);
+    assert_eq!(command(&servers.old, "KEYS lockwright:{?}*").items(), []);
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use support::server::{Server, free_port};
 use support::time::{eventually, with_timeout, within};
 use tokio::time::{Instant, timeout};
 
-use crate::harness::FAILOVER_MARGIN;
+use crate::harness::{FAILOVER_MARGIN, GATE};
 use crate::{MILLI, Result, SECOND};
 
 /// One critical section. Ordered by start time.
@@ -116,13 +116,13 @@ async fn locks_survive_failover() -> Result {
             )
             .await;
         }
-        within(2 * SECOND + FAILOVER_MARGIN, async {
-            unreplicated.lost().await;
+        within(2 * SECOND + GATE + FAILOVER_MARGIN, async {
             guard.unlock().await?;
             next.await??.unlock().await?;
             anyhow::Ok(())
         })
         .await?;
+        assert!(unreplicated.is_held() && waiter.lock("b").try_lock().await?.is_none());
     }
     stop.store(true, SeqCst);
     for task in try_join_all(tasks).await? {
@@ -169,12 +169,12 @@ async fn client_follows_a_failover_while_its_sentinel_hangs() -> Result {
         sentinel.connection().ok(&query).strings()[1] == group.servers[1].port().to_string()
     };
     eventually("a failover", || others.iter().all(reports_replica)).await;
-    let _guard = within(2 * SECOND + FAILOVER_MARGIN, attempt).await??;
+    let _guard = within(2 * SECOND + GATE + FAILOVER_MARGIN, attempt).await??;
     Ok(())
 }
 
 /// The primary hangs without closing its connections and before the cached read is replicated, so
-/// the new primary admits a writer immediately.
+/// the new primary knows of no reader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn cached_value_is_not_stale_after_failover() -> Result {
@@ -204,12 +204,7 @@ async fn cached_value_is_not_stale_after_failover() -> Result {
     };
     eventually("another primary", is_primary).await;
     let writer = Client::connect(next.url()).await?;
-    let write_guard = writer
-        .rw_lock("price")
-        .write()
-        .try_lock()
-        .await?
-        .expect("the new primary should have no reader");
+    let write_guard = with_timeout("the lock", writer.rw_lock("price").write().lock()).await?;
     price.store(80, SeqCst);
     write_guard.unlock().await?;
     assert_eq!(*with_timeout("the value", get()).await?, 80);
@@ -238,7 +233,7 @@ async fn discovery_succeeds_or_explains_the_failure() -> Result {
     let mut admin = server.connection();
     admin.ok(&["AUTH", "tulip"]);
     admin.ok(&["SELECT", "3"]);
-    assert_eq!(admin.ok(&["DBSIZE"]).int(), 1);
+    assert_eq!(admin.ok(&["EXISTS", "lockwright:{a}"]).int(), 1);
 
     for (url, message) in [
         (

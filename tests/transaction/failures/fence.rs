@@ -20,7 +20,7 @@ use crate::library::{HAS_SQLSTATE, Tx};
 async fn later_holder_waits_for_the_work_of_an_earlier_one() -> Result<()> {
     let mut world = World::new().await?;
     let first = world.a.start_write(1).await;
-    world.redis.restart();
+    world.redis.lose_locks();
     let second = tokio::spawn(world.b.write(2));
     world.until_fence_is_awaited().await;
     let result = first.finish().await;
@@ -35,7 +35,7 @@ async fn later_holder_waits_for_the_commit_of_an_earlier_one() -> Result<()> {
     let blocker = world.block_commit(1).await?;
     let first = tokio::spawn(world.a.write(1));
     world.until_commit_is_blocked().await;
-    world.redis.restart();
+    world.redis.lose_locks();
     let second = tokio::spawn(world.b.write(2));
     world.until_fence_is_awaited().await;
     drop(blocker);
@@ -51,7 +51,7 @@ async fn write_as_stale_holder(world: &mut World, statement: &str) -> Result<Res
     let work = async |tx: &mut Tx<'_>| increment(tx, 1, async { Ok(()) }).await;
     let mut stale = guard.transaction(&world.a.fenced(), work).boxed();
     assert!((&mut stale).now_or_never().is_none());
-    world.redis.restart();
+    world.redis.lose_locks();
     world.b.write(2).await?;
     with_timeout("the loss", lost).await;
     world.sql(statement).await?;

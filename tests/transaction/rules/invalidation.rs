@@ -297,7 +297,7 @@ async fn value_that_is_loaded_after_a_loss_is_gone_before_ok() -> Result<()> {
     let mut world = World::new().await?;
     for id in 1..=3 {
         let write = world.a.start_write(id).await;
-        world.redis.restart();
+        world.redis.lose_locks();
         assert_eq!(world.b.cached(0).await?, id - 1);
         write.finish().await?;
         assert_eq!(world.b.cached(0).await?, id);

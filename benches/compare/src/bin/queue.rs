@@ -208,9 +208,11 @@ fn close_every_connection(server: &Server) {
 /// Returns how long it takes until all `clients` are back, and the server has worked off their requests.
 async fn recovery(server: &Server, clients: usize) -> Duration {
     let (mut admin, started) = (server.connection(), Instant::now());
-    while load(server, SECOND).await > 0.75
-        || admin.ok(&["PUBSUB", "CHANNELS"]).items().len() < clients
-    {}
+    let mut connected = || {
+        let channels = admin.ok(&["PUBSUB", "CHANNELS"]).strings();
+        channels.iter().filter(|it| !it.contains(":wake:all:")).count()
+    };
+    while load(server, SECOND).await > 0.75 || connected() < clients {}
     started.elapsed()
 }
 

@@ -21,7 +21,7 @@ mod upkeep;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -85,6 +85,8 @@ struct Socket {
     has_shard_channels: bool,
     /// Whether the socket is subscribed to the announcements of new epochs.
     is_subscribed: bool,
+    /// Whether the client has held or requested a lock since the eviction policy was last checked.
+    is_in_use: AtomicBool,
     listener: Listener,
 }
 
@@ -242,6 +244,9 @@ impl Connection {
             },
             _ => None,
         };
+        if call.access.is_some() && !socket.is_in_use.load(Relaxed) {
+            socket.is_in_use.store(true, Relaxed);
+        }
         let pins = call.access.is_some() && socket.config.eviction.pins_keys();
         let argument = pass.as_ref().map(|it| &*it.argument).or(pins.then_some(PINS_ONLY));
         argument.inspect(|argument| call.command.push(argument));
@@ -394,9 +399,12 @@ impl Connection {
     pub fn check_health(&self) {
         self.redial.on_health_check_requested();
         self.health_check_requested.notify_one();
+        let Ok(socket) = self.state.borrow().clone() else {
+            return;
+        };
+        socket.is_in_use.store(true, Relaxed);
         // Without the lock script's refusal and the announcement that follows, only this notices a flush.
         if let Some(keeper) = &self.keeper
-            && let Ok(socket) = self.state.borrow().clone()
             && (keeper.gate().is_unguarded()
                 || socket.config.polling.is_enabled()
                 || !socket.is_subscribed)

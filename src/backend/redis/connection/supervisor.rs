@@ -138,6 +138,7 @@ impl Supervisor {
             sharded: Mutex::default(),
             has_shard_channels: established.has_shard_channels,
             is_subscribed: !established.is_subscription_pending,
+            is_in_use: AtomicBool::new(false),
             listener: self.listener_behind_gate(),
         };
         let socket = Arc::new(socket);

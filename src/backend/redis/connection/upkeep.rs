@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -60,7 +61,8 @@ impl Supervisor {
             loop {
                 sleep(POLICY_CHECK_INTERVAL).await;
                 // A server that has denied the command keeps its policy hidden.
-                if let Ok(info) = socket.raw.send(INFO_MEMORY).await
+                if socket.is_in_use.swap(false, Relaxed)
+                    && let Ok(info) = socket.raw.send(INFO_MEMORY).await
                     && self.apply_policy(socket, &mut watch, Policy::parse(&info.concat()))
                 {
                     // The client then renews its holds, which pins them or marks them as contended.

@@ -13,7 +13,7 @@ use super::gate::{Access, Epoch, Gate, Pass, Question, Status, Step};
 use crate::protocol::{BackendError, DataLoss, Result, codec};
 
 /// How often an open epoch is confirmed. That keeps its key from expiring.
-const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a request waits for the first reply about the epoch, and then for the gate to open.
 const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -85,10 +85,10 @@ impl Node<'_> {
         if !is_key_denied {
             return error;
         }
-        error.map_message(|_| {
+        error.map_message(|message| {
             format!(
                 "the user may not access the key that protects locks from a loss of data \
-                 (add the ACL rule ~{}:{{lockwright:*)",
+                 (add the ACL rule ~{}:{{lockwright:*): {message}",
                 self.epochs.keys.namespace()
             )
         })

@@ -26,7 +26,7 @@ async fn selects_the_database_over_tcp_and_unix_sockets() {
         let mut admin = server.connection();
         assert_eq!(admin.ok(&["DBSIZE"]).int(), 0, "{url}");
         admin.ok(&["SELECT", "3"]);
-        assert_eq!(admin.ok(&["KEYS", "*"]).strings().len(), 2, "{url}");
+        assert_eq!(admin.ok(&["KEYS", "*a lock*"]).strings().len(), 2, "{url}");
         admin.ok(&["FLUSHALL"]);
     }
     eventually("all connections to close", || server.clients().is_empty()).await;
@@ -34,10 +34,10 @@ async fn selects_the_database_over_tcp_and_unix_sockets() {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn warns_once_about_an_eviction_policy() {
+async fn redisson_format_warns_once_about_an_eviction_policy() {
     let _collecting = logs::collect();
-    let server = Server::start_with(&["--maxmemory-policy", "allkeys-lru"]);
-    let mut client = TestClient::open(&server.url(), "a");
+    let server = Server::start_with(&["--maxmemory", "1gb", "--maxmemory-policy", "volatile-lru"]);
+    let mut client = TestClient::open(&server.url().replace("redis:", "redisson:"), "a");
     client.wait_for_connection().await;
     for _ in 0..2 {
         server.connection().ok(&["CLIENT", "KILL", "TYPE", "pubsub"]);

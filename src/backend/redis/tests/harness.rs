@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use support::time::with_timeout;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::sleep;
 
 use crate::backend::BackendOptions;
@@ -28,7 +28,19 @@ impl TestClient {
         let url = Url::parse(url).unwrap();
         let options = BackendOptions::for_test(&url, client_id);
         let kind = BackendKind::from_scheme(&url.scheme).unwrap();
-        let BackendHandle { backend, events } = kind.open(url, &options).unwrap();
+        let BackendHandle {
+            backend,
+            events: mut all,
+        } = kind.open(url, &options).unwrap();
+        // This client reclaims nothing. The gate stays closed until that event is dropped.
+        let (sender, events) = unbounded_channel();
+        tokio::spawn(async move {
+            while let Some(event) = all.recv().await {
+                if !matches!(event, Event::DataLost(_)) {
+                    let _ = sender.send(event);
+                }
+            }
+        });
         Self { backend, events }
     }
 

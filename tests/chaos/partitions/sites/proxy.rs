@@ -86,7 +86,7 @@ impl Site for Proxy {
 
     async fn repair(&mut self, _: &Sides) {
         replicate(self.primary()).await;
-        let clients = || redis::ok(self.primary(), "PUBSUB CHANNELS").items().len();
+        let clients = || redis::ok(self.primary(), "PUBSUB CHANNELS *:wake:*-*").items().len();
         wait_until("the clients to move", async || clients() >= WORKERS).await;
     }
 

@@ -289,7 +289,7 @@ impl<'a> Scenario<'a> {
             }
             Fault::Restart => {
                 let witness = self.first.lock("witness").await?;
-                self.redis()?.server.restart();
+                self.redis()?.server.lose_locks();
                 self.take_over_after_restart(second).await?;
                 // The first host has then reconnected, and has checked its locks.
                 witness.lost().await;

@@ -87,7 +87,7 @@ async fn outage_fails_a_new_write_and_delays_the_result_of_a_running_one() -> Re
     assert_eq!(step_runs(next.id), 0);
     assert!(!caller.is_finished());
     case.redis.restart();
-    assert_interrupted(with_timeout("the running write", caller).await?)
+    with_timeout("the running write", caller).await?
 }
 
 /// Row of writing-by-hand.md: Redis loses the lock in a restart or failover
@@ -203,7 +203,7 @@ impl Case {
 
     async fn redis_restarts(&mut self) -> Result<()> {
         let Shipping { caller, reply } = self.start_shipping().await;
-        self.redis.restart();
+        self.redis.lose_locks();
         // A new client has no backoff to wait for.
         let second = Host::connect(&self.redis.url(), &self.parcel.url).await?;
         let retry = second.ship(self.form, self.parcel.id);
