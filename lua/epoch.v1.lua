@@ -14,8 +14,8 @@
                 pinned    until this time, the key has no expiry
                 <channel> during a brief wait, `began` for each client that has nothing left to reclaim
                 sweep, cursor   see sweep.v1.lua
-    ARGV[1]   what to begin if the key is missing: brief | full | nothing. `anew` is `full`, and also
-              replaces an existing epoch
+    ARGV[1]   what to begin if the key is missing: brief | full | nothing. Two more values mean `full`,
+              and also replace an epoch that exists: `anew` any, and `again` that of ARGV[2]
     ARGV[2]   `began` of the epoch that the client knew on an earlier connection, or nothing. Its server
               may have had holders that have yet to notice its end, so any other epoch gets the full wait
     ARGV[3]   `began` of the last epoch in which the client has finished reclaiming, or nothing
@@ -91,6 +91,7 @@ end
 
 -- Of several clients that ask for a replacement at once, one is enough.
 local is_replaced = began and begin == 'anew' and math.max(now - began, began - now) > FULL_WAIT / 8
+  or begin == 'again' and began == earlier
 local has_clock_stepped_back = began and not is_open and now < began + 0
 if not began and begin == '' then
   return { 'missing' }

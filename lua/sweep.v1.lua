@@ -10,6 +10,7 @@
 ]]
 
 local HASH_TTL = '60000'
+local EPOCH_TTL = '691200000' -- see epoch.v1.lua
 -- In ms. A longer wait shows that the clock has stepped back.
 local MAX_WAIT = 3600000
 
@@ -42,8 +43,10 @@ end
 
 if ARGV[1] == 'expire' then
   for _, key in ipairs(KEYS) do
-    if redis.call('PTTL', key) == -1 and (is_overdue_epoch(key) or is_abandoned(key)) then
-      redis.call('PEXPIRE', key, HASH_TTL)
+    local is_pinned = redis.call('PTTL', key) == -1
+    local ttl = is_pinned and (is_overdue_epoch(key) and EPOCH_TTL or is_abandoned(key) and HASH_TTL)
+    if ttl then
+      redis.call('PEXPIRE', key, ttl)
     end
   end
   return { 'done' }
@@ -52,7 +55,7 @@ end
 local stored = redis.call('HMGET', KEYS[1], 'began', 'sweep', 'cursor')
 local wait = (stored[2] or 0) - now_ms
 if not stored[1] then
-  return { 'wait', ARGV[2] }
+  return { 'wait', '15000' } -- the server has been flushed
 elseif ARGV[1] == 'save' then
   schedule('cursor', ARGV[3])
   return { 'done' }

@@ -8,7 +8,7 @@ use crate::fixture::{Claim, SECOND, World, lock_error, sql, until, version};
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn enclosing_call_that_loses_its_lock_hides_a_commit() -> Result<()> {
-    let mut world = World::new().await?;
+    let world = World::new().await?;
     let (blocker, write) = (world.block_commit(1).await?, world.a.write(1));
     let job = tokio::spawn(world.a.client.lock("job").call(|_| write));
     world.until_commit_is_blocked().await;
@@ -45,7 +45,7 @@ async fn endless_commit_leaves_a_value_until_its_max_age() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn read_before_the_transaction_is_not_fenced() -> Result<()> {
-    let mut world = World::new().await?;
+    let world = World::new().await?;
     let blocker = world.block_commit(1).await?;
     let first = tokio::spawn(world.a.write(1));
     world.until_commit_is_blocked().await;

@@ -223,7 +223,7 @@ fn write_to_shared_fence(
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn fence_is_shared_with_code_written_by_hand() -> Result<()> {
-    let mut world = World::new().await?;
+    let world = World::new().await?;
     world
         .sql("CREATE TABLE fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL)")
         .await?;

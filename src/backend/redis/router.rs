@@ -66,7 +66,14 @@ impl Router {
     }
 
     pub fn check_health(&self) {
-        self.nodes().iter().for_each(|node| node.check_health());
+        let nodes = self.nodes();
+        nodes.iter().for_each(|node| node.check_health());
+        // A holder has to find a new primary before its epoch opens, and may send no request until then.
+        if let Self::Cluster(cluster) = self
+            && !nodes.iter().all(|node| node.is_connected())
+        {
+            cluster.request_refresh();
+        }
     }
 
     /// Runs a script on the server that stores its first key.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::protocol::{BackendError, Result};
 
@@ -20,9 +20,11 @@ pub async fn retry_transient<T, F: Future<Output = Result<T>>>(
 ) -> Result<T> {
     let mut started = Instant::now();
     loop {
+        let sent_at = Instant::now();
         match call().await {
+            // The backend usually has waited already, until the server was ready.
             Err(error) if error.is_recovering() => {
-                sleep(pause(&error).ok_or(error)?).await;
+                sleep_until(sent_at + pause(&error).ok_or(error)?).await;
                 started = Instant::now();
             }
             Err(error @ BackendError::Transient(_)) if started.elapsed() < limit => {

@@ -11,9 +11,12 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::Session;
+use super::recovery::reclaim;
 use super::renewal::renew_through;
+use super::ticket::Ticket;
 use crate::protocol::Backend;
-use crate::runtime;
+use crate::protocol::timing::WATCHDOG_INTERVAL;
+use crate::runtime::{self, join_all};
 use crate::sync::MutexExt;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -75,29 +78,35 @@ impl Drop for StandbyTask {
 }
 
 async fn stand_by(session: Arc<Session>) {
-    let mut backend = None;
+    let (mut backend, mut checked_at) = (None, Instant::now());
     while !session.shutdown.is_closed() {
         sleep(CHECK_INTERVAL).await;
         if session.standby.watchdog_due.lock_unpoisoned().elapsed() < TOLERATED_DELAY {
             continue;
         }
         session.renewals.deadlines().enforce();
-        // This includes the holds that the watchdog is renewing: it may be stuck in the blocked runtime.
-        let due = session.registry.filter(|ticket| {
-            // A blocked runtime cannot release cached values, so writers must be able to revoke them.
-            !ticket.is_volume()
-                && !ticket.is_overdue()
-                && ticket.time_to_renewal() == Some(Duration::ZERO)
-        });
-        if due.is_empty() {
-            continue;
-        }
-        if backend.is_none() {
+        // A blocked runtime cannot release cached values, so writers must be able to revoke them.
+        let mut holds = session
+            .registry
+            .filter(|it| it.is_in_use() && !it.is_volume() && !it.is_overdue());
+        if backend.is_none() && !holds.is_empty() {
             backend = connect(&session).await;
         }
-        if let Some(backend) = &backend {
-            renew_through(&**backend, &session, due).await;
+        let Some(backend) = backend.as_deref() else {
+            continue;
+        };
+        if checked_at.elapsed() >= WATCHDOG_INTERVAL {
+            checked_at = Instant::now();
+            backend.check_health();
         }
+        // This backend's events go nowhere, so it is asked whether its server has lost data.
+        let is_at_risk =
+            |it: &&Arc<Ticket>| !it.is_for_cache() && backend.is_recovering(&it.request.lock);
+        let at_risk = Vec::from_iter(holds.iter().filter(is_at_risk).cloned());
+        join_all(at_risk.into_iter().map(|ticket| reclaim(backend, &session, ticket))).await;
+        // This includes the holds that the watchdog is renewing: it may be stuck in the blocked runtime.
+        holds.retain(|ticket| ticket.time_to_renewal() == Some(Duration::ZERO));
+        renew_through(backend, &session, holds).await;
     }
 }
 

@@ -43,7 +43,7 @@ async fn lock_outlasts_a_caller_that_hangs_up_during_the_commit(handlers: Handle
 
 with_both_forms!(fence_stops_the_second_holder_after_a_restart_of_redis);
 async fn fence_stops_the_second_holder_after_a_restart_of_redis(handlers: Handlers) -> Result<()> {
-    let mut deployment = Deployment::start().await?;
+    let deployment = Deployment::start().await?;
     let (first, second) = (
         deployment.host(handlers).await?,
         deployment.host(handlers).await?,

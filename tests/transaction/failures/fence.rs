@@ -18,7 +18,7 @@ use crate::library::{HAS_SQLSTATE, Tx};
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn later_holder_waits_for_the_work_of_an_earlier_one() -> Result<()> {
-    let mut world = World::new().await?;
+    let world = World::new().await?;
     let first = world.a.start_write(1).await;
     world.redis.lose_locks();
     let second = tokio::spawn(world.b.write(2));
@@ -31,7 +31,7 @@ async fn later_holder_waits_for_the_work_of_an_earlier_one() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn later_holder_waits_for_the_commit_of_an_earlier_one() -> Result<()> {
-    let mut world = World::new().await?;
+    let world = World::new().await?;
     let blocker = world.block_commit(1).await?;
     let first = tokio::spawn(world.a.write(1));
     world.until_commit_is_blocked().await;

@@ -294,7 +294,7 @@ async fn key_that_an_enclosing_call_has_lost_is_invalidated() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn value_that_is_loaded_after_a_loss_is_gone_before_ok() -> Result<()> {
-    let mut world = World::new().await?;
+    let world = World::new().await?;
     for id in 1..=3 {
         let write = world.a.start_write(id).await;
         world.redis.lose_locks();

@@ -59,13 +59,6 @@ impl LockCommand {
             ) | Self::Reclaim { .. }
         )
     }
-
-    fn access(self) -> Access {
-        match self {
-            Self::Apply(Operation::Renew) | Self::Reclaim { .. } => Access::Holder,
-            _ => Access::Rival,
-        }
-    }
 }
 
 pub struct Executor {
@@ -144,7 +137,7 @@ impl Executor {
             }
             _ => encode::write_arguments(requests.iter().map(item), &mut call.command),
         }
-        let is_for_holder = requests.iter().all(|(command, _)| command.access() == Access::Holder);
+        let is_for_holder = requests.iter().all(|(command, _)| command.needs_only_the_hold());
         call.access = Some(if is_for_holder {
             Access::Holder
         } else {

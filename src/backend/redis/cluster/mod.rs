@@ -118,6 +118,10 @@ impl Cluster {
         accepts
     }
 
+    pub fn request_refresh(&self) {
+        self.refresh_requested.notify_one();
+    }
+
     pub fn has_same_primary(&self, key: &str, other: &str) -> bool {
         let map = self.map.lock_unpoisoned();
         map.primary_for(key) == map.primary_for(other)

@@ -35,6 +35,8 @@ pub struct Established {
     pub replication: Replication,
     /// Only on a connection with a gate, and unless the server hides it.
     pub run_id: Option<String>,
+    /// Whether the server lacked the scripts, although no request had found one missing.
+    pub has_lost_scripts: bool,
 }
 
 /// Which scripts a handshake sends.
@@ -73,6 +75,7 @@ pub(super) async fn establish(
             eviction_policy: Policy::Nothing,
             replication: Replication::Hidden,
             run_id: None,
+            has_lost_scripts: false,
         });
     }
     let started_at = Instant::now();
@@ -122,6 +125,7 @@ pub(super) async fn establish(
         is_subscription_pending,
         has_shard_channels: !is_older_than(&hello, SHARD_CHANNELS_VERSION),
         eviction_policy,
+        has_lost_scripts: loading == Loading::IfMissing && !has_marker,
         replication: Replication::parse(&unless_hidden(replication)?),
         run_id: info_field(&unless_hidden(server)?, "run_id").map(str::to_owned),
     })

@@ -225,7 +225,7 @@ impl Connection {
         Some(self.state.borrow().as_ref().ok()?.raw.address.clone())
     }
 
-    /// Leaves `call` as it was.
+    /// `call` has the gate's argument while it is in flight, so a cancelled one must not be sent again.
     pub async fn eval(&self, call: &mut ScriptCall) -> Result<Strings> {
         let recoveries = self.keeper.as_ref().map_or(0, |it| it.gate().recoveries());
         let mut socket = self.wait_until_connected().await?;
@@ -249,9 +249,13 @@ impl Connection {
         }
         let pins = call.access.is_some() && socket.config.eviction.pins_keys();
         let argument = pass.as_ref().map(|it| &*it.argument).or(pins.then_some(PINS_ONLY));
-        argument.inspect(|argument| call.command.push(argument));
+        if let Some(argument) = argument {
+            call.command.push(argument);
+        }
         let reply = self.exchange(&socket, &call.command).await;
-        argument.inspect(|_| call.command.pop());
+        if argument.is_some() {
+            call.command.pop();
+        }
         if let (Ok(lines), Some(pass), Some(keeper)) = (&reply, &pass, &self.keeper)
             && lines.iter().any(|line| line == CLOSED)
         {

@@ -142,11 +142,12 @@ impl Supervisor {
             listener: self.listener_behind_gate(),
         };
         let socket = Arc::new(socket);
-        let identity = identity::of(
+        let mut identity = identity::of(
             &config.address,
             established.run_id.as_deref(),
             &established.replication,
         );
+        identity.has_restarted = established.has_lost_scripts && self.history.has_connected();
         let node = self.node(&socket, identity);
         let mut policy = PolicyWatch::new(config.eviction.clone());
         if self.channel.is_some() {

@@ -1,6 +1,6 @@
 //! Which requests one connection may send, given what its server has said about the epoch.
 //!
-//! | Phase | Renewals and reclaims | Other lock requests | Ends with |
+//! | Phase | Requests that need only a hold | Other lock requests | Ends with |
 //! |---|---|---|---|
 //! | `Unknown`, on a new socket | Wait | Wait | The server's first reply |
 //! | `Closed` | Pass, once the epoch is known | Fail with [`Cause::Recovering`] | An open epoch, in which this client has reclaimed its holds |
@@ -170,7 +170,8 @@ impl Gate {
         }
         match self.refusal {
             Some(Refusal::Unreported) => Step::Wait(Duration::ZERO),
-            // The epoch was open before the refusal and after it, and cannot have closed in between.
+            // The epoch was open before the refusal and after it, and cannot have closed in between:
+            // that would have changed its wait from brief to full.
             Some(Refusal::Reported) if previous == Some(status) && !self.is_unguarded => {
                 self.is_unguarded = true;
                 self.open();

@@ -20,6 +20,7 @@ pub fn of(address: &Address, run_id: Option<&str>, replication: &Replication) ->
     Identity {
         name: sha1(&facts)[..NAME_LENGTH].to_owned(),
         is_hidden: run_id.is_none(),
+        has_restarted: false,
         is_local: is_this_machine(address) && run_id.is_some() && parent.is_none(),
     }
 }

@@ -27,6 +27,9 @@ pub struct Identity {
     pub is_hidden: bool,
     /// It is on this machine and was not promoted, so its predecessor's sockets have closed.
     pub is_local: bool,
+    /// The previous socket has broken, and the server has lost its scripts since. If its name is the
+    /// same, a proxy has faked that.
+    pub has_restarted: bool,
 }
 
 /// One socket, as the keeper uses it. No request has a timeout.
@@ -65,6 +68,7 @@ enum Begin {
     Brief,
     Full,
     Anew,
+    Again,
 }
 
 /// The gate of one connection, through all its sockets.
@@ -85,6 +89,10 @@ impl Keeper {
 
     pub fn gate(&self) -> watch::Ref<'_, Gate> {
         self.gate.borrow()
+    }
+
+    pub async fn until_open(&self) {
+        let _ = self.gate.subscribe().wait_for(Gate::is_open).await;
     }
 
     /// Asks the server about its epoch now, as after an announcement.
@@ -184,6 +192,8 @@ impl Keeper {
         let needs_marker = identity.is_hidden && is_first && !server.has_script(&has_begun).await;
         if needs_marker && !server.has_script(&has_waited).await {
             begin = Begin::Anew;
+        } else if identity.has_restarted && is_first {
+            begin = Begin::Again;
         }
         loop {
             let Answer { key, lines } = self.ask(server, begin).await?;
@@ -219,6 +229,7 @@ impl Keeper {
             Begin::Brief => "brief",
             Begin::Full => "full",
             Begin::Anew => "anew",
+            Begin::Again => "again",
         };
         let [own_channel, channel] = server.channels();
         let pin = if must_pin { "pin" } else { "" };

@@ -18,8 +18,10 @@ use crate::backend::redis::scripts::{SWEEP, ScriptCall};
 use crate::protocol::{BackendError, Result, codec};
 use crate::runtime::join_all;
 
-/// The shortest rest between passes, and how long the others wait for a client that stops in one.
+/// The shortest rest between passes.
 const INTERVAL: Duration = Duration::from_secs(15);
+/// How long the others wait for a client that stops in the middle of a pass.
+const TURN: Duration = Duration::from_secs(1);
 /// A rest is at least this many times as long as its pass, up to the maximum.
 const REST_FACTOR: u32 = 3;
 const MAX_REST: Duration = Duration::from_secs(600);
@@ -27,7 +29,6 @@ const PAUSE_PER_PAGE: Duration = Duration::from_millis(5);
 const PAUSE_PER_KEY: Duration = Duration::from_micros(50);
 /// Small enough that a call does not block the server for long.
 const KEYS_PER_CALL: usize = 100;
-const GATE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Sweep<'a> {
     pub raw: &'a RawConnection,
@@ -55,14 +56,12 @@ impl Sweep<'_> {
     /// Returns how long to wait for the next one.
     async fn take_turn(&self) -> Result<Duration> {
         // The holds of a snapshot can look abandoned until they are reclaimed.
-        let key = Some(self.keeper.gate())
-            .filter(|gate| gate.is_open())
-            .and_then(|gate| gate.key());
-        let Some(key) = key else {
-            return Ok(GATE_POLL_INTERVAL);
+        self.keeper.until_open().await;
+        let Some(key) = self.keeper.gate().key() else {
+            return Ok(TURN);
         };
         let epoch = [key.to_string()];
-        let reply = self.call(&epoch, &["turn", &millis(INTERVAL)]).await?;
+        let reply = self.call(&epoch, &["turn", &millis(TURN)]).await?;
         let mut cursor = match &reply[..] {
             [word, cursor] if word == "scan" => cursor.clone(),
             [_, wait] => return Ok(wait.parse().map_or(INTERVAL, Duration::from_millis)),
@@ -81,7 +80,7 @@ impl Sweep<'_> {
             }
             let rest = match cursor == "0" {
                 true => (started.elapsed() * REST_FACTOR).clamp(INTERVAL, MAX_REST),
-                false => INTERVAL,
+                false => TURN,
             };
             self.call(&epoch, &["save", &millis(rest), &cursor]).await?;
             if cursor == "0" {

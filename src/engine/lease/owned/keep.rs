@@ -41,6 +41,7 @@ impl OwnedTicket {
             ..ticket.request.clone()
         };
         let lease_end = ticket.now() + ticket.remaining();
+        let (claim, began) = (ticket.claim(), Instant::now());
         if !ticket.begin_keep() {
             return Err(LockError::Lost);
         }
@@ -64,8 +65,13 @@ impl OwnedTicket {
                 }
                 Ok(Reply::Busy) => return Err(Self::reentered(&request.lock)),
                 Ok(_) => break LossReason::Forgotten,
-                Err(BackendError::Transient(_)) => {
+                Err(error @ BackendError::Transient(_)) => {
                     is_retry = true;
+                    // The ticket has ended, so the session does not reclaim it. The retry shows the outcome.
+                    if let Some(mut claim) = claim.clone().filter(|_| error.is_recovering()) {
+                        claim.age += began.elapsed();
+                        let _ = self.session.backend.reclaim(&claim).await;
+                    }
                     sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error.into()),

@@ -240,7 +240,9 @@ impl OwnedTicket {
                 }
                 step
             }
-            Err(error) if error.is_recovering() => Ok(Step::Retry(self.pause_during_recovery())),
+            Err(error) if error.is_recovering() => {
+                Ok(Step::Retry(self.pause_during_recovery(requests.sent_at)))
+            }
             Err(BackendError::Transient(_)) => {
                 // An outage that began late must not extend the wait by its full limit.
                 if requests.sent_at > wait.deadline {
@@ -275,9 +277,14 @@ impl OwnedTicket {
         self.begin_use().map_or(step, |token| Step::Return { token: Some(token) })
     }
 
-    fn pause_during_recovery(&self) -> Duration {
+    /// The backend usually has waited already, until the server was ready.
+    fn pause_during_recovery(&self, sent_at: Instant) -> Duration {
         let is_newcomer = self.is_restorable() && !self.entry.is_ordered_by_number();
-        if is_newcomer { HEAD_START } else { RETRY_DELAY }
+        if is_newcomer {
+            HEAD_START
+        } else {
+            RETRY_DELAY.saturating_sub(sent_at.elapsed())
+        }
     }
 
     fn on_rejected(&mut self, rejection: Reply) -> Result<Step, LockError> {

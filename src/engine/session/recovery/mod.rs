@@ -83,13 +83,7 @@ pub(super) fn start(session: &Arc<Session>, loss: DataLoss) {
     // A lost lock costs more than a lost cache.
     tickets.sort_by_key(|it| it.is_for_cache());
 
-    let records = {
-        let mut records = session.recovery.records.lock_unpoisoned();
-        if loss.kind == LossKind::Flush {
-            records.on_flushed(is_affected);
-        }
-        records.names(is_affected)
-    };
+    let records = session.recovery.records.lock_unpoisoned().names(is_affected);
     session.tasks.spawn(restore(session.clone(), tickets, records, loss));
 }
 
@@ -101,10 +95,10 @@ async fn restore(
 ) {
     let mut requests = Vec::new();
     for ticket in holds {
-        requests.push(reclaim(&session, ticket).boxed());
+        requests.push(reclaim(&*session.backend, &session, ticket).boxed());
     }
     for name in records {
-        requests.push(restore_record(&session, name).boxed());
+        requests.push(restore_record(&session, name, loss.kind).boxed());
     }
     let all = stream::iter(requests)
         .for_each_concurrent(MAX_CONCURRENT_REQUESTS, identity)
@@ -114,25 +108,29 @@ async fn restore(
     drop(loss);
 }
 
-async fn reclaim(session: &Arc<Session>, ticket: Arc<Ticket>) {
+pub(super) async fn reclaim(backend: &dyn Backend, session: &Arc<Session>, ticket: Arc<Ticket>) {
     let _ = until_answered(|| async {
         let Some(mut claim) = ticket.claim() else {
             return Ok(());
         };
         claim.request.owner = session.recovery.assigned_owner(&ticket).or(claim.request.owner);
         let sent_at = ticket.now();
-        let reply = session.backend.reclaim(&claim).await?;
+        let reply = backend.reclaim(&claim).await?;
         apply_renewal(session, &ticket, reply, sent_at);
         Ok(())
     })
     .await;
 }
 
-async fn restore_record(session: &Session, name: Arc<str>) {
+async fn restore_record(session: &Session, name: Arc<str>, loss: LossKind) {
     let _ = until_answered(|| async {
         let stored = session.backend.read_fenced(&name).await?;
         let record =
-            session.recovery.records.lock_unpoisoned().replacement(&name, stored.as_deref());
+            session
+                .recovery
+                .records
+                .lock_unpoisoned()
+                .replacement(&name, stored.as_deref(), loss);
         // The server keeps a record with a larger token.
         if let Some(Record { token, value, .. }) = record {
             session.backend.write_record(&name, token, &value).await?;

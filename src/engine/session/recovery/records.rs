@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use lru::LruCache;
 
+use crate::protocol::LossKind;
+
 /// The records of this many jobs are remembered, the latest first.
 const CAPACITY: NonZeroUsize = NonZeroUsize::new(1000).expect("it is not zero");
 
@@ -40,20 +42,22 @@ impl Records {
             .put(name.into(), record);
     }
 
-    pub fn on_flushed(&mut self, is_affected: impl Fn(&str) -> bool) {
-        for (_, record) in self.0.iter_mut().flatten().filter(|(name, _)| is_affected(name)) {
-            record.if_missing = IfMissing::Leave;
-        }
-    }
-
     pub fn names(&self, is_affected: impl Fn(&str) -> bool) -> Vec<Arc<str>> {
         let names = self.0.iter().flatten().map(|(name, _)| name);
         names.filter(|name| is_affected(name)).cloned().collect()
     }
 
     /// Returns the record to write, given the value that the server has.
-    pub fn replacement(&self, name: &str, stored: Option<&str>) -> Option<Record> {
-        let record = self.0.as_ref()?.peek(name)?;
+    pub fn replacement(
+        &mut self,
+        name: &str,
+        stored: Option<&str>,
+        loss: LossKind,
+    ) -> Option<Record> {
+        let record = self.0.as_mut()?.peek_mut(name)?;
+        if stored.is_none() && loss == LossKind::Flush {
+            record.if_missing = IfMissing::Leave;
+        }
         let is_needed = match stored {
             Some(value) => *value != *record.value,
             None => record.if_missing == IfMissing::Restore,
@@ -80,15 +84,17 @@ mod tests {
                 },
             );
         }
-        let restores = |records: &Records, name| {
-            [None, Some("old"), Some("new")]
-                .map(|stored| records.replacement(name, stored).is_some())
-        };
-        assert_eq!(restores(&records, "once"), [true, true, false]);
-        assert_eq!(restores(&records, "runner"), [false, true, false]);
-        records.on_flushed(|name| name == "runner");
-        assert_eq!(restores(&records, "once"), [true, true, false]);
-        records.on_flushed(|_| true);
-        assert_eq!(restores(&records, "once"), [false, true, false]);
+        let mut restores = |name, stored, loss| records.replacement(name, stored, loss).is_some();
+        for name in ["once", "runner"] {
+            assert!(restores(name, Some("old"), LossKind::NewServer));
+            assert!(!restores(name, Some("new"), LossKind::Flush));
+        }
+        assert!(restores("once", None, LossKind::NewServer));
+        assert!(!restores("runner", None, LossKind::NewServer));
+        assert!(!restores("once", None, LossKind::Flush));
+        assert!(
+            !restores("once", None, LossKind::NewServer),
+            "a restart has undone the flush"
+        );
     }
 }
