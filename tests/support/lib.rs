@@ -32,6 +32,7 @@ pub mod sentinel;
 pub mod server;
 pub mod service;
 pub mod slow_link;
+pub mod snapshot;
 pub mod time;
 pub mod tls;
 pub mod worker;

@@ -1,45 +1,12 @@
-//! A server that loses its data, or is replaced by one that never had it.
+//! Fencing tokens keep rising across a loss of data.
 
-use client_support::clients::wait_until_no_locks;
 use lockwright::LockError;
 use support::proxy::Proxy;
 use support::server::Server;
 use support::time::with_timeout;
 
 use crate::Result;
-use crate::harness::{ContendedLock, command, connect};
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Redis"]
-async fn holder_loses_the_lock_and_waiter_acquires_it() -> Result {
-    for fault in ["restart", "FLUSHALL"] {
-        let mut contended = ContendedLock::new().await?;
-        match fault {
-            "restart" => contended.server.restart(),
-            line => drop(command(&contended.server, line)),
-        }
-        let next = with_timeout("the lock", contended.next).await??;
-        assert!(next.token() > contended.guard.token());
-        with_timeout("the loss notification", contended.guard.lost()).await;
-        assert_eq!(contended.guard.unlock().await, Err(LockError::Lost));
-        assert!(next.is_held());
-        next.unlock().await?;
-        wait_until_no_locks(&contended.holder).await;
-    }
-    Ok(())
-}
-
-/// The holder finishes before the next renewal would have detected the loss.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Redis"]
-async fn unlock_reports_undetected_loss() -> Result {
-    let server = Server::start();
-    let client = connect(server.url()).await;
-    let guard = client.lock("a").await?;
-    command(&server, "FLUSHALL");
-    assert_eq!(guard.unlock().await, Err(LockError::Lost));
-    Ok(())
-}
+use crate::harness::{command, connect};
 
 /// The replacement server's clock is effectively one hour behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,7 +38,7 @@ async fn tokens_increase_when_the_server_clock_is_behind() -> Result {
 /// A local handoff sends no request, so it continues the token range of a hold that is already lost.
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn new_grants_rise_after_data_loss_and_a_stale_local_handoff_is_fenced() -> Result {
+async fn new_grants_rise_after_a_key_is_deleted_and_a_stale_local_handoff_is_fenced() -> Result {
     let server = Server::start();
     let client = connect(server.url() + "?lease=600s").await;
     let other = connect(server.url()).await;
@@ -80,7 +47,7 @@ async fn new_grants_rise_after_data_loss_and_a_stale_local_handoff_is_fenced() -
     let local_waiter = tokio::spawn(client.lock("a").lock());
     tokio::task::yield_now().await;
 
-    command(&server, "FLUSHALL");
+    command(&server, "DEL lockwright:{a}");
     let granted = other.lock("a").await?;
     other.fenced("a").set(granted.token(), "new").await?;
     drop(first);
@@ -90,5 +57,27 @@ async fn new_grants_rise_after_data_loss_and_a_stale_local_handoff_is_fenced() -
     let stale_write = client.fenced("a").set(handed_off.token(), "stale").await;
     assert_eq!(stale_write, Err(LockError::Lost));
     assert_eq!(handed_off.unlock().await, Err(LockError::Lost));
+    Ok(())
+}
+
+/// The hold is reclaimed under the token of the local handoff, which the server has never seen.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn tokens_rise_through_local_handoffs_around_a_flush() -> Result {
+    let server = Server::start();
+    let (client, other) = tokio::join!(connect(server.url()), connect(server.url()));
+    let mut guard = client.lock("a").await?;
+    for _ in 0..2 {
+        let (token, local_waiter) = (guard.token(), tokio::spawn(client.lock("a").lock()));
+        tokio::task::yield_now().await;
+        drop(guard);
+        guard = with_timeout("the local handoff", local_waiter).await??;
+        assert!(guard.token() > token);
+        command(&server, "FLUSHALL");
+        assert!(other.lock("a").try_lock().await?.is_none());
+    }
+    let token = guard.token();
+    guard.unlock().await?;
+    assert!(other.lock("a").await?.token() > token);
     Ok(())
 }
