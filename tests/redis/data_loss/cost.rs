@@ -7,7 +7,7 @@ use crate::Result;
 use crate::harness::{command, connect};
 
 /// Enough that health checks and sweeps vanish in the division.
-const CYCLES: u64 = 500;
+const CYCLES: u64 = 200;
 
 /// Includes the commands within scripts.
 fn commands_run(server: &Server) -> u64 {

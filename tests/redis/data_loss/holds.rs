@@ -120,14 +120,17 @@ impl Holds {
         Ok(())
     }
 
+    /// A multi-lock or a renewal can raise a stored token to another one of the same client.
     fn assert_tokens_are_stored(&self, servers: &[Server], after: &str) {
-        for name in EXCLUSIVE {
+        let tokens = EXCLUSIVE.map(|name| self.token_of(name));
+        for (name, token) in EXCLUSIVE.into_iter().zip(tokens) {
             let request = ["HGET", &format!("lockwright:{{{name}}}"), "token"];
-            let token = Reply::Bulk(self.token_of(name).to_string().into());
-            let replies = Vec::from_iter(servers.iter().map(|it| it.connection().call(&request)));
+            let mut replies = servers.iter().map(|it| it.connection().call(&request));
+            let stored = replies.find(|it| matches!(it, Reply::Bulk(_))).expect("a token");
+            let stored = stored.text().parse().expect("a number");
             assert!(
-                replies.contains(&token),
-                "{name} after {after}: {replies:?}"
+                stored >= token && tokens.contains(&stored),
+                "{name} has {stored} after {after}: {tokens:?}"
             );
         }
     }
