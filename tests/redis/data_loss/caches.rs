@@ -7,7 +7,7 @@ use support::proxy::Proxy;
 use support::server::Server;
 use support::time::with_timeout;
 
-use super::deployment::{Deployment, Fault};
+use super::deployment::{Deployment, Fault, wait_for_gate};
 use crate::Result;
 use crate::harness::connect;
 
@@ -52,6 +52,24 @@ async fn write_invalidates_a_value_from_before_the_loss() -> Result {
 #[ignore = "needs Redis"]
 async fn write_invalidates_a_value_from_before_the_flush_of_a_cluster() -> Result {
     assert_no_stale_value(Deployment::cluster().await, Fault::Flush).await
+}
+
+/// The writer finds no reader to tell, and the snapshot then brings that reader's hold back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn snapshot_does_not_revive_a_value_that_an_earlier_loss_has_exposed() -> Result {
+    let mut deployment = Deployment::single();
+    let (reader, other) = tokio::join!(deployment.connect(), deployment.connect());
+    let (reader, writer) = (reader.cache("c", 10), other.cache("c", 10));
+    try_get(&reader, "a", 1).await?;
+    deployment.save();
+    deployment.inject(Fault::Flush);
+    write(&writer, "a").await?;
+
+    deployment.inject(Fault::OldSnapshot);
+    wait_for_gate(&other).await?;
+    assert_eq!(try_get(&reader, "a", 2).await?, 2);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | A hold that is in use, including a volume lease | Is reclaimed, with its token |
 //! | A grant that no task has begun to use | Is requested again, because it may arrive too late to be reclaimed |
-//! | A cached value | Is confirmed by its next lookup, or loaded again. One that has lapsed is dropped: a snapshot can bring back a hold that a writer has revoked |
+//! | A cached value | Is confirmed by its next lookup, or loaded again. One that has lapsed, or is from before an earlier loss, is dropped: a snapshot can bring back a hold that a writer has revoked or never seen |
 //! | A waiter | Repeats its request once the backend reports a reconnect |
 //! | A job's record | Is written again, by the rules of [`records`] |
 
@@ -74,6 +74,10 @@ impl Recovery {
 pub(super) fn start(session: &Arc<Session>, loss: DataLoss) {
     let is_affected = |name: &str| session.backend.is_recovering(name);
     let mut tickets = session.registry.filter(|it| is_affected(&it.request.lock));
+    // An earlier loss may have hidden such an entry from a writer, and a snapshot can undo that loss.
+    for exposed in tickets.extract_if(.., |it| it.is_idle_entry() && it.was_ever_forgotten()) {
+        defer(session, &exposed);
+    }
     // Marked before the holds are chosen, so that a task either uses its grant by then or never does.
     tickets.iter().for_each(|ticket| ticket.on_data_lost());
     for lapsed in tickets.extract_if(.., |it| it.has_lapsed() && !it.has_guard()) {

@@ -53,6 +53,11 @@ impl Ticket {
         })
     }
 
+    /// Returns whether the backend may have lacked the ticket at some time, as after a loss of data.
+    pub fn was_ever_forgotten(&self) -> bool {
+        self.state.lock_unpoisoned().not_held_at.is_some()
+    }
+
     pub fn round_trip(&self) -> Duration {
         self.state.lock_unpoisoned().round_trip
     }
