@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -128,26 +129,33 @@ async fn walk_trees(client: &Client, witness: &Witness, processes: u32) {
     }
 }
 
+/// Reads in bursts. Between two of them, a cached value can go unused through several faults.
 async fn read_rows(cache: &Cache<i64>, witness: &Witness, processes: u32) {
     loop {
-        idle(processes, 70).await;
+        idle(processes, 100).await;
         let row = fastrand::u32(..ROWS).to_string();
-        let (written, has_loaded) = (witness.version(&row), Arc::new(Mutex::new(false)));
-        let (own, key, flag) = (witness.clone(), row.clone(), has_loaded.clone());
-        let load = async move {
-            *flag.lock().unwrap() = true;
-            let version = own.version(&key);
-            pause(0..20).await;
-            anyhow::Ok(version)
-        };
-        if let Some(version) = witness.log_error(cache.get(&row, load).await) {
-            let kind = if *has_loaded.lock().unwrap() {
-                "miss"
-            } else {
-                "hit"
-            };
-            witness.log(&format!("{kind} {row} {version} {written}"));
+        for _ in 0..fastrand::u32(1..12) {
+            look_up(cache, witness, &row).await;
+            pause(0..100).await;
         }
+    }
+}
+
+async fn look_up(cache: &Cache<i64>, witness: &Witness, row: &str) {
+    let (written, has_loaded) = (witness.version(row), AtomicBool::new(false));
+    let load = async {
+        has_loaded.store(true, Relaxed);
+        let version = witness.version(row);
+        pause(0..20).await;
+        anyhow::Ok(version)
+    };
+    if let Some(version) = witness.log_error(cache.get(row, load).await) {
+        let kind = if has_loaded.load(Relaxed) {
+            "miss"
+        } else {
+            "hit"
+        };
+        witness.log(&format!("{kind} {row} {version} {written}"));
     }
 }
 
@@ -264,8 +272,7 @@ impl History {
 
     /// Reads the log until every kind of work has been done since the latest fault.
     async fn wait_for_work(&mut self, witness: &Witness) {
-        let what = "every kind of work";
-        with_timeout_after(what, LEASE, async {
+        with_timeout_after("every kind of work", LEASE, async {
             loop {
                 sleep(100 * MILLI).await;
                 witness.take_log().iter().for_each(|event| self.add(event));
@@ -295,7 +302,7 @@ async fn soak(mut server: Server, processes: u32, faults: usize) -> Result {
     history.wait_for_work(&witness).await;
     let (mut snapshot, mut longest_wait) = (Snapshot::take(&server), Duration::ZERO);
     for (number, fault) in faults.into_iter().enumerate() {
-        // The others are from before an earlier fault.
+        // Otherwise the snapshot is from before an earlier fault.
         if random.bool() {
             snapshot = Snapshot::take(&server);
         }
