@@ -90,9 +90,9 @@ async fn pause(millis: Range<u32>) {
     sleep(fastrand::u32(millis) * MILLI).await;
 }
 
-/// Pauses for so long that all processes together come here about once in `interval_ms`.
-async fn idle(processes: u32, interval_ms: u32) {
-    pause(0..2 * processes * interval_ms).await;
+/// Pauses for `slowdown` times `interval_ms`, on average.
+async fn idle(slowdown: u32, interval_ms: u32) {
+    pause(0..2 * slowdown * interval_ms).await;
 }
 
 /// Re-enters `lock` at each level. The work at the deepest one cannot be cancelled.
@@ -113,9 +113,9 @@ fn descend(lock: Lock, depth: u32) -> BoxFuture<'static, Result> {
     .boxed()
 }
 
-async fn walk_trees(client: &Client, witness: &Witness, processes: u32) {
+async fn walk_trees(client: &Client, witness: &Witness, slowdown: u32) {
     loop {
-        idle(processes, 600).await;
+        idle(slowdown, 600).await;
         let lock = client.lock(format!("tree:{}", fastrand::u32(..TREES)));
         let (inner, own) = (lock.clone(), witness.clone());
         let walk = async move |held: Held| {
@@ -130,9 +130,9 @@ async fn walk_trees(client: &Client, witness: &Witness, processes: u32) {
 }
 
 /// Reads in bursts. Between two of them, a cached value can go unused through several faults.
-async fn read_rows(cache: &Cache<i64>, witness: &Witness, processes: u32) {
+async fn read_rows(cache: &Cache<i64>, witness: &Witness, slowdown: u32) {
     loop {
-        idle(processes, 100).await;
+        idle(slowdown, 100).await;
         let row = fastrand::u32(..ROWS).to_string();
         for _ in 0..fastrand::u32(1..12) {
             look_up(cache, witness, &row).await;
@@ -159,9 +159,9 @@ async fn look_up(cache: &Cache<i64>, witness: &Witness, row: &str) {
     }
 }
 
-async fn write_rows(cache: &Cache<i64>, witness: &Witness, processes: u32) {
+async fn write_rows(cache: &Cache<i64>, witness: &Witness, slowdown: u32) {
     loop {
-        idle(processes, 1200).await;
+        idle(slowdown, 1200).await;
         let (row, own) = (fastrand::u32(..ROWS).to_string(), witness.clone());
         let lock = cache.write(&row);
         let write = async move |held: Held| {
@@ -176,10 +176,10 @@ async fn write_rows(cache: &Cache<i64>, witness: &Witness, processes: u32) {
 }
 
 async fn run_process(config: &str) -> Result {
-    let [url, port, processes] = config.split(' ').collect::<Vec<_>>()[..] else {
+    let [url, port, slowdown] = config.split(' ').collect::<Vec<_>>()[..] else {
         panic!("unexpected configuration {config:?}");
     };
-    let (witness, processes) = (Witness::at(port.parse()?), processes.parse()?);
+    let (witness, slowdown) = (Witness::at(port.parse()?), slowdown.parse()?);
     let client = Client::connect(url).lease(LEASE).await?;
     let (cache, own) = (client.cache("row", 100), witness.clone());
     let _runner = client.fair_lock("queue").spawn_loop(100 * MILLI, move |held| {
@@ -193,9 +193,9 @@ async fn run_process(config: &str) -> Result {
     report("ready");
     let mut commands = worker::commands();
     tokio::select! {
-        () = walk_trees(&client, &witness, processes) => {}
-        () = write_rows(&cache, &witness, processes) => {}
-        () = read_rows(&cache, &witness, processes) => {}
+        () = walk_trees(&client, &witness, slowdown) => {}
+        () = write_rows(&cache, &witness, slowdown) => {}
+        () = read_rows(&cache, &witness, slowdown) => {}
         _ = commands.recv() => {}
     }
     Ok(())
@@ -285,7 +285,8 @@ impl History {
     }
 }
 
-async fn soak(mut server: Server, processes: u32, faults: usize) -> Result {
+/// `slowdown` stretches the pauses between jobs, so that many processes need little CPU time.
+async fn soak(mut server: Server, processes: u32, slowdown: u32, faults: usize) -> Result {
     let seed = std::env::var("LOCKWRIGHT_SEED").map_or(Ok(fastrand::u64(..)), |it| it.parse())?;
     println!("LOCKWRIGHT_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
@@ -294,7 +295,7 @@ async fn soak(mut server: Server, processes: u32, faults: usize) -> Result {
 
     let witness_server = Server::start();
     let witness = Witness::at(witness_server.port());
-    let config = format!("{} {} {processes}", server.url(), witness_server.port());
+    let config = format!("{} {} {slowdown}", server.url(), witness_server.port());
     let mut workers = Vec::from_iter((0..processes).map(|_| Worker::start(WORKER, &config)));
     join_all(workers.iter_mut().map(|it| it.wait_for("ready"))).await;
 
@@ -344,11 +345,11 @@ async fn three_jobs_survive_each_kind_of_fault() -> Result {
     if let Some(config) = worker::config() {
         return run_process(&config).await;
     }
-    soak(Server::start_with(&VOLATILE_LRU), 4, 3).await
+    soak(Server::start_with(&VOLATILE_LRU), 4, 1, 3).await
 }
 
 #[tokio::test]
 #[ignore = "long: a quarter of an hour, and needs Redis"]
 async fn three_jobs_survive_200_faults_nightly() -> Result {
-    soak(Server::start(), 20, 200).await
+    soak(Server::start(), 20, 20, 200).await
 }
