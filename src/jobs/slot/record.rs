@@ -48,7 +48,17 @@ impl SlotRecord {
 
     /// Returns `None` if the job has never succeeded.
     pub async fn read(&self) -> Result<Option<SlotTime>, LockError> {
-        let Some(text) = self.read_text().await? else {
+        self.decode(self.read_text().await?)
+    }
+
+    /// Like [`read`](Self::read), for the decision to run the job. It waits out a loss of data.
+    pub(super) async fn read_restored(&self) -> Result<Option<SlotTime>, LockError> {
+        let text = self.session.read_restored_record(&self.name).await?;
+        self.decode(text.filter(|text| text != DELETED))
+    }
+
+    fn decode(&self, text: Option<String>) -> Result<Option<SlotTime>, LockError> {
+        let Some(text) = text else {
             return Ok(None);
         };
         parse(&text).map(Some).ok_or_else(|| {

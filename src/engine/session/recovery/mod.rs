@@ -28,8 +28,9 @@ use super::renewal::apply_renewal;
 use super::retry::{RETRY_DELAY, retry_transient};
 use super::ticket::Ticket;
 use crate::protocol::timing::GATE;
-use crate::protocol::{DataLoss, LossKind, Result};
+use crate::protocol::{BackendError, DataLoss, LossKind, Result};
 use crate::sync::MutexExt;
+use crate::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 const MAX_CONCURRENT_REQUESTS: usize = 1000;
 
@@ -38,6 +39,7 @@ const MAX_CONCURRENT_REQUESTS: usize = 1000;
 pub struct Recovery {
     records: Mutex<Records>,
     assignments: Mutex<Vec<Assignment>>,
+    losses: AtomicU64,
 }
 
 /// A hold whose owner is no longer that of its request.
@@ -71,7 +73,34 @@ impl Recovery {
     }
 }
 
+impl Session {
+    /// Returns a test of whether the server of `name` has waited for its holders at any time from now on.
+    pub(in crate::engine) fn watch_for_recovery(&self, name: &str) -> impl Fn() -> bool + Send {
+        let losses = self.recovery.losses.load(SeqCst);
+        let was_recovering = self.backend.is_recovering(name);
+        move || was_recovering || self.recovery.losses.load(SeqCst) != losses
+    }
+
+    /// Reads a job's record, but not while another client may have yet to restore it.
+    pub async fn read_restored_record(&self, name: &str) -> Result<Option<String>> {
+        self.with_retry(|backend| async move {
+            let has_recovered = self.watch_for_recovery(name);
+            let record = backend.read_fenced(name).await?;
+            if has_recovered() || backend.is_recovering(name) {
+                Err(BackendError::recovering())
+            } else if backend.accepts_requests_for(name) {
+                Ok(record)
+            } else {
+                // A new server answers before the client knows whether it has all the data.
+                Err(BackendError::transient("reconnecting"))
+            }
+        })
+        .await
+    }
+}
+
 pub(super) fn start(session: &Arc<Session>, loss: DataLoss) {
+    session.recovery.losses.fetch_add(1, SeqCst);
     let is_affected = |name: &str| session.backend.is_recovering(name);
     let mut tickets = session.registry.filter(|it| is_affected(&it.request.lock));
     // Marked before the holds are chosen, so that a task either uses its grant by then or never does.
