@@ -42,10 +42,10 @@ impl Replies {
     pub async fn idle_timeout(
         &self,
         deadline: Instant,
+        is_single_attempt: bool,
         backend: &dyn Backend,
         name: &str,
     ) -> LockError {
-        let is_single_attempt = deadline <= Instant::now();
         if let Some(delay) = (deadline - Instant::now()).checked_sub(LEAD_TIME) {
             sleep(delay).await;
         }

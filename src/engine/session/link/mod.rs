@@ -96,18 +96,20 @@ impl Link {
     }
 
     /// Awaits `operation` on the lock `name`, but fails soon after `deadline` if the backend has
-    /// [stopped replying](idle_timeout).
+    /// [stopped replying](idle_timeout). `limit` is the timeout that ends then.
     pub async fn with_idle_timeout<T>(
         &self,
         deadline: Instant,
+        limit: Duration,
         name: &str,
         operation: Pin<&mut impl Future<Output = Result<T, LockError>>>,
     ) -> Result<T, LockError> {
+        let is_single_attempt = limit.is_zero();
         tokio::select! {
             biased;
             result = operation => result,
             // Boxed, and only if the operation has to wait, to keep every acquire's future small.
-            error = async { Box::pin(self.replies.idle_timeout(deadline, &*self.backend, name)).await } => Err(error),
+            error = async { Box::pin(self.replies.idle_timeout(deadline, is_single_attempt, &*self.backend, name)).await } => Err(error),
         }
     }
 
