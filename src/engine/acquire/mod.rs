@@ -13,6 +13,7 @@ pub mod table;
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -225,7 +226,15 @@ impl Acquire<'_> {
             part.make_provisional(part.view().lease());
             let unanswered =
                 |_| LockError::Unavailable(format!("no reply within {outage_limit:?}"));
-            let lent = timeout(outage_limit, holder.lend(guard)).await;
+            let mut lending = pin!(holder.lend(guard));
+            let lent = loop {
+                // A server that waits for its holders is not unavailable.
+                let has_recovered = entry.session().watch_for_recovery(&entry.name);
+                match timeout(outage_limit, &mut lending).await {
+                    Err(_) if has_recovered() => {}
+                    lent => break lent,
+                }
+            };
             lent.map_err(unanswered)??;
             part.confirm();
         }
