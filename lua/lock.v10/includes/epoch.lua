@@ -1,10 +1,11 @@
 --[[
   What the client knows of the server's epoch (see epoch.v1.lua). It is an optional last argument:
 
-    <p or -><c or -> <began> <key>
+    <p or -><c, l or -> <began> <key>
 
     p          pin: a hash has no expiry while it is held, so that no volatile-* policy evicts it
     c          the epoch is closed
+    l          it is open, and the client has known an earlier one (see rejoin.lua)
     began      when the epoch began, in microseconds, as 16 digits
     key        the epoch's key, or nothing if a script cannot read it. It is in another slot
 

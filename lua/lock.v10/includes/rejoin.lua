@@ -9,6 +9,9 @@
 
   That period stops every request, including those that would fit beside a reader or a job of a pool.
   So such a waiter starts it only if the hash is missing too, which shows that the server has lost data.
+
+  Holders restore the hash before waiters may return, and a snapshot restores a part of the queue. So just
+  after a loss that its client has witnessed, any waiter that returns starts the period.
 ]]
 
 local MAX_SCANNED_LENGTH = 64
@@ -36,7 +39,8 @@ local function restore_position(lock, request)
 
   local may_pass_others = low == 0 and (not follower or can_grant(lock.state, request))
   local may_pause = request.permits == request.limit or lock.state.token == '0'
-  if may_pass_others and may_pause and not lock.state.grace_periods[REJOIN_GRACE_FIELD] then
+  local follows_loss = epoch:byte(2) == 108 and lock.now_us < epoch:sub(4, 19) + (GATE + GRACE_PERIOD) * 1000
+  if (follows_loss or may_pass_others and may_pause) and not lock.state.grace_periods[REJOIN_GRACE_FIELD] then
     request_recheck(lock, request.ticket, start_grace(lock, REJOIN_GRACE_FIELD, request))
   end
   allow_writes(lock)

@@ -97,6 +97,8 @@ pub struct Gate {
     recovered: Option<Epoch>,
     /// Whether that was on an earlier socket.
     is_returning: bool,
+    /// The client has known an epoch before the current one, so its waiters may have lost their entries.
+    follows_loss: bool,
     /// Why the last question has no answer.
     failure: Option<BackendError>,
     refusal: Option<Refusal>,
@@ -157,6 +159,7 @@ impl Gate {
                 return Step::Nothing;
             }
             self.recoveries += 1;
+            self.follows_loss = self.recovered.is_some();
             return Step::Recover(match (&self.recovered, self.is_returning) {
                 (None, _) => LossKind::BeforeFirstUse,
                 (Some(_), true) => LossKind::NewServer,
@@ -263,8 +266,12 @@ impl Gate {
             return;
         };
         let pin = if self.pins_keys { 'p' } else { '-' };
-        let closed = if self.is_open() { '-' } else { 'c' };
+        let state = match self.phase {
+            Phase::Open if self.follows_loss => 'l',
+            Phase::Open => '-',
+            Phase::Unknown | Phase::Closed { .. } => 'c',
+        };
         let key = if self.is_unguarded { "" } else { &epoch.key };
-        self.argument = format!("{pin}{closed} {:016} {key}", epoch.began).into();
+        self.argument = format!("{pin}{state} {:016} {key}", epoch.began).into();
     }
 }
