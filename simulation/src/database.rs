@@ -1,4 +1,4 @@
-//! An in-memory model of the Redis commands that the lock script uses, with a manual clock.
+//! An in-memory model of the Redis commands that the scripts use, with a manual clock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,6 +8,9 @@ pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory
 pub fn allocates(command: &str) -> bool {
     matches!(command, "HSET" | "LINSERT" | "RPUSH")
 }
+
+/// All of a server's data, as a snapshot has it.
+pub type Keys = BTreeMap<String, Entry>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Database {
@@ -24,7 +27,9 @@ pub struct Database {
     pub has_integer_time: bool,
     /// Channels that have a subscriber.
     pub subscriptions: BTreeSet<String>,
-    pub keys: BTreeMap<String, Entry>,
+    /// Further channels, each with its number of subscribers.
+    pub subscriber_counts: BTreeMap<String, usize>,
+    pub keys: Keys,
     /// Messages published by the most recent script.
     pub published: Vec<Message>,
     /// Commands executed by the most recent script.
@@ -63,12 +68,16 @@ impl PartialEq for Entry {
 
 pub(crate) enum Reply {
     Nil,
-    Integer(usize),
+    Integer(i64),
     Bulk(String),
     Array(Vec<Reply>),
 }
 
 impl Reply {
+    fn count(count: usize) -> Self {
+        Self::Integer(count as i64)
+    }
+
     fn bulk(value: impl ToString) -> Self {
         Self::Bulk(value.to_string())
     }
@@ -113,7 +122,7 @@ impl Database {
                 Reply::Array(vec![Reply::bulk(channel), self.subscriber_count(channel)])
             }
             ["EXISTS", ref keys @ ..] => {
-                Reply::Integer(keys.iter().filter(|key| self.keys.contains_key(**key)).count())
+                Reply::count(keys.iter().filter(|key| self.keys.contains_key(**key)).count())
             }
             _ => self.execute_on_key(&args)?,
         };
@@ -124,14 +133,15 @@ impl Database {
     fn time(&self) -> Reply {
         let parts = [self.now_us / 1_000_000, self.now_us % 1_000_000];
         if self.has_integer_time {
-            Reply::Array(parts.map(|part| Reply::Integer(part as usize)).into())
+            Reply::Array(parts.map(Reply::Integer).into())
         } else {
             Reply::array(parts)
         }
     }
 
     fn subscriber_count(&self, channel: &str) -> Reply {
-        Reply::Integer(self.subscriptions.contains(channel).into())
+        let count = self.subscriber_counts.get(channel).copied();
+        Reply::count(count.unwrap_or(self.subscriptions.contains(channel).into()))
     }
 
     fn execute_on_key(&mut self, args: &[&str]) -> Result<Reply, &'static str> {
@@ -144,7 +154,7 @@ impl Database {
             *left = left.checked_sub(1).ok_or(OUT_OF_MEMORY)?;
         }
         self.script_has_written |=
-            allocates || matches!(name, "HDEL" | "LPOP" | "LREM" | "PEXPIRE");
+            allocates || matches!(name, "HDEL" | "LPOP" | "LREM" | "PERSIST" | "PEXPIRE");
 
         let entry = self.keys.entry(key.to_owned()).or_default();
         let (existed, now_ms) = (!entry.is_empty(), self.now_us / 1000);
@@ -194,10 +204,9 @@ impl Entry {
                 self.expires_at_ms = Some(now_ms + ttl.parse::<i64>().expect("an integer TTL"));
                 Reply::Integer((!self.is_empty()).into())
             }
-            // Redis returns a negative number without an expiry. The script treats 0 the same.
-            ["PTTL", _] => Reply::Integer(
-                self.expires_at_ms.map_or(0, |expiry| (expiry - now_ms).max(0) as usize),
-            ),
+            ["PERSIST", _] => Reply::Integer(self.expires_at_ms.take().is_some().into()),
+            ["PTTL", _] if self.is_empty() => Reply::Integer(-2),
+            ["PTTL", _] => Reply::Integer(self.expires_at_ms.map_or(-1, |expiry| expiry - now_ms)),
             ["HMGET", _, ref names @ ..] => Reply::Array(
                 names
                     .iter()
@@ -214,11 +223,11 @@ impl Entry {
                         None => self.fields.push((pair[0].to_owned(), pair[1].to_owned())),
                     }
                 }
-                Reply::Integer(self.fields.len() - field_count)
+                Reply::count(self.fields.len() - field_count)
             }
             ["HDEL", _, ref names @ ..] => {
                 self.fields.retain(|(name, _)| !names.contains(&name.as_str()));
-                Reply::Integer(field_count - self.fields.len())
+                Reply::count(field_count - self.fields.len())
             }
             ["LINDEX", _, index] => self
                 .items
@@ -229,17 +238,17 @@ impl Entry {
             ["LINSERT", _, "BEFORE", follower, item] => {
                 let index = self.position(follower).expect("the script has just read it");
                 self.items.insert(index, item.to_owned());
-                Reply::Integer(self.items.len())
+                Reply::count(self.items.len())
             }
             ["LPOP", _] => self.items.pop_front().map_or(Reply::Nil, Reply::Bulk),
-            ["LPOS", _, item] => self.position(item).map_or(Reply::Nil, Reply::Integer),
+            ["LPOS", _, item] => self.position(item).map_or(Reply::Nil, Reply::count),
             ["LREM", _, "1", item] => {
                 let removed = self.position(item).and_then(|index| self.items.remove(index));
                 Reply::Integer(removed.is_some().into())
             }
             ["RPUSH", _, item] => {
                 self.items.push_back(item.to_owned());
-                Reply::Integer(self.items.len())
+                Reply::count(self.items.len())
             }
             _ => panic!("the simulated server does not implement {args:?}"),
         }

@@ -9,6 +9,9 @@ pub mod server;
 
 pub use lock_script::LOCK_SCRIPT;
 
+pub const EPOCH_SCRIPT: &str = include_str!("../../lua/epoch.v1.lua");
+pub const SWEEP_SCRIPT: &str = include_str!("../../lua/sweep.v1.lua");
+
 /// The permit limit of every lock that is not a semaphore.
 pub const ALL_PERMITS: i64 = 1_000_000_000;
 /// The server time at which a history starts, in microseconds since the Unix epoch.
@@ -44,7 +47,13 @@ fn env_number(name: &str) -> Option<u64> {
 /// Returns the lock script with a deliberate bug. Panics unless `original` occurs exactly once.
 #[track_caller]
 pub fn mutate_script(original: &str, replacement: &str) -> String {
-    let count = LOCK_SCRIPT.matches(original).count();
-    assert_eq!(count, 1, "{original:?} must occur once in the lock script");
-    LOCK_SCRIPT.replace(original, replacement)
+    mutate(LOCK_SCRIPT, original, replacement)
+}
+
+/// Like [`mutate_script`], for any script.
+#[track_caller]
+pub fn mutate(script: &str, original: &str, replacement: &str) -> String {
+    let count = script.matches(original).count();
+    assert_eq!(count, 1, "{original:?} must occur once in the script");
+    script.replace(original, replacement)
 }

@@ -24,7 +24,7 @@ pub fn requests(seed: u64) -> Vec<Call> {
     calls
 }
 
-fn combine(calls: &[Call]) -> Call {
+pub fn combine(calls: &[Call]) -> Call {
     let mut batch = calls[0].clone();
     for (previous, call) in calls.iter().zip(&calls[1..]) {
         batch.keys.extend_from_slice(&call.keys);

@@ -3,6 +3,7 @@
 mod batches;
 mod coverage;
 mod crowds;
+mod epochs;
 mod expiry;
 mod fairness;
 mod partial_writes;

@@ -5,6 +5,7 @@
 
 mod checker;
 mod client;
+mod epochs;
 mod grace;
 mod history;
 mod mutations;

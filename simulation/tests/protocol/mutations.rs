@@ -82,8 +82,8 @@ fn script_tokens_ignore_the_clock() {
 #[test]
 fn script_release_discards_the_token() {
     let script = mutate_script(
-        "return call('HDEL', key, ticket) == 1",
-        "return call('HDEL', key, 'token', ticket) == 2",
+        "lone_read and call('HDEL', key, ticket) == 1",
+        "lone_read and call('HDEL', key, 'token', ticket) == 2",
     );
     let violation =
         find_violation(&script, None, [0].into_iter()).expect("the checker missed the bug");

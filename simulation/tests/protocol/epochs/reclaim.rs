@@ -1,0 +1,247 @@
+//! Which holds the lock script restores, and what it refuses meanwhile.
+
+use simulation::database::{Keys, Message};
+
+use super::{EPOCH_KEY, EXCLUSIVE, PERMIT, READ, Site, tests};
+use crate::{LOCK_KEY, MILLI, Micros, QUEUE_KEY};
+
+tests! {
+    holder_keeps_its_token_through_an_empty_restart,
+    holder_replaces_its_predecessors_in_a_snapshot,
+    permits_are_restored_to_a_semaphore_full_of_stale_holds,
+    forced_holder_stays_out,
+    forced_permit_stays_out_of_a_full_semaphore,
+    holder_after_the_deadline_stays_out,
+    upgrade_is_restored_in_either_order,
+    reader_is_restored_among_summarized_readers,
+    flush_stops_every_grant,
+    closed_epoch_grants_no_permit_beside_a_restored_one,
+    second_flush_stops_a_reclaim,
+}
+
+/// What a holder knows.
+struct Hold {
+    ticket: String,
+    terms: String,
+    token: i64,
+    since: Micros,
+}
+
+impl Site {
+    fn hold(&mut self, ticket: &str, terms: &str) -> Hold {
+        let reply = self.call(["try", ticket, terms, "0"]);
+        let token = reply.strip_prefix("granted ").and_then(|it| it.split(' ').next());
+        Hold {
+            ticket: ticket.to_owned(),
+            terms: terms.to_owned(),
+            token: token.expect(&reply).parse().unwrap(),
+            since: self.server.db.now_us,
+        }
+    }
+
+    fn release(&mut self, hold: &Hold) {
+        assert_eq!(self.request("release", &hold.ticket, &hold.terms), "done");
+    }
+
+    fn snapshot(&self) -> Keys {
+        self.server.db.keys.clone()
+    }
+
+    fn restart(&mut self, keys: Keys) {
+        self.server.db.keys = keys;
+        self.server.db.keys.remove(EPOCH_KEY);
+        self.sleep(100);
+        self.argument = format!("-c {} {EPOCH_KEY}", self.begin("full").began);
+    }
+
+    fn open(&mut self) {
+        self.sleep(4000);
+        self.argument = format!("-- {} {EPOCH_KEY}", self.begin("").began);
+    }
+
+    /// Returns the first word of the reply.
+    fn reclaim(&mut self, hold: &Hold) -> String {
+        let claim = format!(
+            "{} {}",
+            hold.token,
+            (self.server.db.now_us - hold.since) / MILLI
+        );
+        let reply = self.call(["reclaim", &hold.ticket, &hold.terms, &claim]);
+        reply.split(' ').next().unwrap().to_owned()
+    }
+
+    fn holders(&self) -> Vec<&str> {
+        let fields = self.server.db.keys.get(LOCK_KEY).into_iter().flat_map(|it| &it.fields);
+        let mut tickets = Vec::from_iter(fields.map(|(name, _)| name.as_str()));
+        tickets.retain(|it| !["token", "readers:0"].contains(it));
+        tickets.sort_unstable();
+        tickets
+    }
+}
+
+pub fn holder_keeps_its_token_through_an_empty_restart(mut site: Site) {
+    // A floor puts the token ahead of the clock, so only the restored one keeps the next above it.
+    let ahead = site.server.db.now_us + 3_600_000 * MILLI;
+    site.call(["try", "a:1", EXCLUSIVE, &ahead.to_string()]);
+    let hold = site.hold("a:1", EXCLUSIVE);
+    site.restart(Keys::new());
+    assert_eq!(site.request("renew", "a:1", EXCLUSIVE), "closed");
+    for _ in 0..2 {
+        assert_eq!(site.reclaim(&hold), "granted");
+    }
+    site.open();
+    assert_eq!(
+        site.call(["renew", "a:1", EXCLUSIVE, "0"]),
+        format!("granted {ahead} 0")
+    );
+    assert_eq!(site.request("try", "b:1", EXCLUSIVE), "busy");
+    site.release(&hold);
+    assert!(site.hold("b:1", EXCLUSIVE).token > hold.token);
+}
+
+pub fn holder_replaces_its_predecessors_in_a_snapshot(mut site: Site) {
+    let readers = ["a:1", "b:1"].map(|ticket| site.hold(ticket, READ));
+    assert_eq!(site.request("acquire", "c:1", EXCLUSIVE), "queued");
+    let snapshot = site.snapshot();
+    readers.iter().for_each(|reader| site.release(reader));
+    let writer = site.hold("c:1", EXCLUSIVE);
+    site.restart(snapshot);
+    assert_eq!(site.reclaim(&writer), "granted");
+    let is_told = |it: &&Message| it.payload.starts_with("gone ");
+    assert_eq!(site.server.db.published.iter().filter(is_told).count(), 2);
+    assert_eq!(site.holders(), ["c:1"]);
+    assert!(!site.server.db.keys.contains_key(QUEUE_KEY));
+    assert_eq!(site.reclaim(&readers[0]), "gone");
+}
+
+/// The semaphore is never free, so all of these holds have the same token.
+pub fn permits_are_restored_to_a_semaphore_full_of_stale_holds(mut site: Site) {
+    let stale = ["a:1", "a:2"].map(|ticket| site.hold(ticket, PERMIT));
+    let snapshot = site.snapshot();
+    let live = [("b:1", &stale[0]), ("c:1", &stale[1])].map(|(ticket, predecessor)| {
+        site.release(predecessor);
+        site.hold(ticket, PERMIT)
+    });
+    site.restart(snapshot);
+    for hold in live.iter().rev() {
+        assert_eq!(site.reclaim(hold), "granted");
+    }
+    site.open();
+    stale.iter().for_each(|hold| site.release(hold));
+    assert_eq!(site.request("try", "d:1", PERMIT), "busy");
+}
+
+/// The restart loses nothing, as with an append-only file.
+pub fn forced_holder_stays_out(mut site: Site) {
+    let forced = site.hold("a:1", EXCLUSIVE);
+    site.request("end", "a:1", "");
+    let without_successor = site.snapshot();
+    let successor = site.hold("b:1", EXCLUSIVE);
+    let with_successor = site.snapshot();
+    site.release(&successor);
+    for keys in [site.snapshot(), without_successor, with_successor] {
+        site.restart(keys);
+        assert_eq!(site.reclaim(&forced), "gone");
+    }
+    assert_eq!(site.holders(), ["b:1"]);
+}
+
+pub fn forced_permit_stays_out_of_a_full_semaphore(mut site: Site) {
+    let forced = site.hold("a:1", PERMIT);
+    site.hold("b:1", PERMIT);
+    site.request("end", "a:1", "");
+    site.sleep(10);
+    site.hold("c:1", PERMIT);
+    site.restart(site.snapshot());
+    assert_eq!(site.reclaim(&forced), "gone");
+    assert_eq!(site.holders(), ["b:1", "c:1"]);
+}
+
+pub fn holder_after_the_deadline_stays_out(mut site: Site) {
+    let [punctual, late] = ["a:1", "b:1"].map(|ticket| site.hold(ticket, READ));
+    site.restart(Keys::new());
+    site.sleep(3998);
+    assert_eq!(site.reclaim(&punctual), "granted");
+    assert_eq!(site.reclaim(&late), "gone");
+    // A hold that the server has is still renewed.
+    assert_eq!(site.reclaim(&punctual), "granted");
+}
+
+pub fn upgrade_is_restored_in_either_order(mut site: Site) {
+    let read = site.hold("a:1", &format!("{READ}owner"));
+    let before_upgrade = site.snapshot();
+    let write = site.hold("a:2", &format!("{EXCLUSIVE}owner"));
+    for keys in [Keys::new(), before_upgrade] {
+        for holds in [[&read, &write], [&write, &read]] {
+            site.restart(keys.clone());
+            assert_eq!(holds.map(|hold| site.reclaim(hold)), ["granted"; 2]);
+            assert_eq!(site.holders(), ["a:1", "a:2"]);
+            let renewal = site.call(["renew", "a:2", &write.terms, "0"]);
+            assert_eq!(renewal, format!("granted {} 0", write.token));
+        }
+    }
+}
+
+/// A summary claims that the lock has only readers, and how many.
+pub fn reader_is_restored_among_summarized_readers(mut site: Site) {
+    site.server.db.subscriptions.insert("wake:c".to_owned());
+    let readers = Vec::from_iter((1..=12).map(|number| site.hold(&format!("a:{number}"), READ)));
+    let snapshot = site.snapshot();
+    assert!(snapshot[LOCK_KEY].fields.iter().any(|(name, _)| name == "readers:0"));
+    let last = site.hold("b:1", READ);
+    site.restart(snapshot);
+    assert_eq!(site.reclaim(&last), "granted");
+    let summary = site.snapshot()[LOCK_KEY].fields.iter().find(|it| it.0 == "readers:0").cloned();
+    assert!(summary.is_none_or(|it| it.1.split(' ').nth(4) == Some("13")));
+    site.open();
+    assert_eq!(site.request("acquire", "c:1", EXCLUSIVE), "queued");
+    readers.iter().for_each(|reader| site.release(reader));
+    assert_eq!(site.request("acquire", "c:1", EXCLUSIVE), "queued");
+    site.release(&last);
+    assert!(site.server.db.published.iter().any(|it| it.payload.starts_with("granted c:1")));
+}
+
+/// The client has noticed nothing, and its argument says that the epoch is open.
+pub fn flush_stops_every_grant(mut site: Site) {
+    site.restart(Keys::new());
+    site.open();
+    site.hold("a:1", EXCLUSIVE);
+    site.server.db.keys.clear();
+    for has_begun in [false, true] {
+        if has_begun {
+            site.begin("brief");
+        }
+        // The client then acquires the names one by one.
+        assert_eq!(site.request("all", "b:1", EXCLUSIVE), "busy");
+        for terms in [EXCLUSIVE, READ, PERMIT] {
+            for operation in [
+                "acquire", "try", "rejoin", "renew", "free", "release", "keep",
+            ] {
+                assert_eq!(
+                    site.request(operation, "b:1", terms),
+                    "closed",
+                    "{operation} {terms}"
+                );
+            }
+        }
+        assert!(site.server.db.keys.keys().all(|key| key == EPOCH_KEY));
+    }
+}
+
+pub fn closed_epoch_grants_no_permit_beside_a_restored_one(mut site: Site) {
+    site.restart(Keys::new());
+    site.open();
+    let unaware = site.argument.clone();
+    let [first, _] = ["a:1", "b:1"].map(|ticket| site.hold(ticket, PERMIT));
+    site.restart(Keys::new());
+    assert_eq!(site.reclaim(&first), "granted");
+    site.argument = unaware;
+    assert_eq!(site.request("try", "c:1", PERMIT), "closed");
+}
+
+pub fn second_flush_stops_a_reclaim(mut site: Site) {
+    let hold = site.hold("a:1", EXCLUSIVE);
+    site.restart(Keys::new());
+    site.server.db.keys.clear();
+    assert_eq!(site.reclaim(&hold), "closed");
+}
