@@ -44,6 +44,7 @@ struct LockState {
 pub struct Checker {
     locks: BTreeMap<&'static str, LockState>,
     sections: u64,
+    data_losses: u64,
 }
 
 impl Checker {
@@ -110,6 +111,16 @@ impl Checker {
 
     pub fn record_kept_hold(&mut self, name: &'static str, share: Share, until: Instant) {
         self.locks.entry(name).or_default().kept = Some(KeptHold { share, until });
+    }
+
+    /// A kept hold has no holder that could reclaim it.
+    pub fn on_data_lost(&mut self) {
+        self.data_losses += 1;
+        self.locks.values_mut().for_each(|lock| lock.kept = None);
+    }
+
+    pub fn data_losses(&self) -> u64 {
+        self.data_losses
     }
 
     /// Serves as the version of the data that the lock protects.

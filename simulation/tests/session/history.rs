@@ -3,21 +3,37 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use simulation::database::Keys;
 use tokio::time::{sleep, timeout};
 
 use crate::checker::Checker;
 use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig};
-use crate::node::Node;
+use crate::epochs::Hosting;
+use crate::node::{Node, SENTINEL};
 use crate::quorum::Quorum;
 use crate::workload::Worker;
-use crate::{SECOND, one_in, pick, transport, up_to};
+use crate::{MILLI, SECOND, one_in, pick, transport, up_to};
 
 /// Returns the number of critical sections that ran. Panics on a violation.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 pub async fn run(seed: u64, node_count: usize, script: &str) -> u64 {
     fastrand::seed(seed);
-    let nodes: Vec<_> = (0..node_count).map(|_| Node::new(script)).collect();
-    let shortest_lease = if node_count == 1 { 2 } else { 6 };
+    run_on((0..node_count).map(|_| Node::new(script)).collect()).await
+}
+
+/// The same on one server that keeps losing its data. Every client returns within the gate.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+pub async fn run_with_losses(seed: u64) -> u64 {
+    fastrand::seed(seed);
+    run_on(vec![Node::with_epochs(
+        SENTINEL.capabilities(),
+        Hosting::default(),
+    )])
+    .await
+}
+
+async fn run_on(nodes: Vec<Arc<Node>>) -> u64 {
+    let shortest_lease = if nodes.len() == 1 { 2 } else { 6 };
     let lease = pick(&[shortest_lease, 6, 30]) * SECOND;
     let clients: Vec<_> =
         (0..fastrand::usize(2..=4)).map(|index| connect(&nodes, index, lease)).collect();
@@ -30,7 +46,10 @@ pub async fn run(seed: u64, node_count: usize, script: &str) -> u64 {
             tasks.push(tokio::spawn(worker.clone().run()));
         }
     }
-    let faults = tokio::spawn(inject_faults(nodes.clone(), lease));
+    let faults = match nodes[0].epochs {
+        Some(_) => tokio::spawn(lose_data(nodes[0].clone(), checker.clone())),
+        None => tokio::spawn(inject_faults(nodes.clone(), lease)),
+    };
     for task in tasks {
         timeout(1000 * SECOND, task)
             .await
@@ -79,6 +98,25 @@ async fn inject_faults(nodes: Vec<Arc<Node>>, lease: Duration) {
             node.restart_empty(lease).await;
         } else {
             node.break_one_connection(up_to(pick(&[SECOND / 10, 8 * SECOND]))).await;
+        }
+    }
+}
+
+async fn lose_data(node: Arc<Node>, checker: Arc<Mutex<Checker>>) {
+    for _ in 0..fastrand::usize(1..8) {
+        sleep(up_to(pick(&[1, 8]) * SECOND)).await;
+        let snapshot = if one_in(3) {
+            Keys::new()
+        } else {
+            node.snapshot()
+        };
+        sleep(up_to(pick(&[0, 100, 3000]) * MILLI)).await;
+        checker.lock().unwrap().on_data_lost();
+        if one_in(4) {
+            node.flush();
+        } else {
+            let spread = pick(&[10, 500, 3500]) * MILLI;
+            node.restart(snapshot, |_| up_to(spread)).await;
         }
     }
 }

@@ -2,17 +2,19 @@
 
 use std::num::NonZeroU32;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use simulation::START_TIME_US;
-use simulation::database::Message;
+use futures_util::future::join_all;
+use simulation::database::{Keys, Message};
 use simulation::server::{OutOfMemory, Server};
+use simulation::{LOCK_SCRIPT, START_TIME_US};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::capabilities::{Deployment, Setup, Wakeups};
+use crate::epochs::{Epochs, Hosting};
 use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{Capabilities, Event, LockInfo, LostWrites, Request, codec};
 use crate::scripts::{
@@ -43,6 +45,8 @@ const POLLING_PRELUDE: &str = include_str!("../../../lua/polling.v2.lua");
 
 pub struct Node {
     pub capabilities: Capabilities,
+    /// Without these, its clients have no gate, like those of Redlock.
+    pub epochs: Option<Epochs>,
     server: Mutex<Server>,
     script: String,
     started: Instant,
@@ -60,14 +64,43 @@ struct Stops {
     current: Range<Instant>,
 }
 
-pub struct EventInFlight {
+pub struct InFlight {
     pub arrives_at: Instant,
-    pub event: Event,
+    pub incoming: Incoming,
+}
+
+/// What reaches a client, apart from replies.
+#[derive(Clone)]
+pub enum Incoming {
+    /// From the lock script.
+    Message(Event),
+    /// From the epoch script.
+    Announcement,
+    Connected {
+        socket: u64,
+    },
+    Disconnected,
+    FailedOver,
+}
+
+impl Incoming {
+    /// Returns what it means to a client without a gate.
+    pub fn into_event(self) -> Option<Event> {
+        match self {
+            Self::Message(event) => Some(event),
+            Self::Announcement => None,
+            Self::Connected { .. } => Some(Event::Reconnected),
+            Self::Disconnected => Some(Event::Disconnected),
+            Self::FailedOver => Some(Event::PrimaryChanged(LostWrites::Unknown)),
+        }
+    }
 }
 
 pub struct Connection {
-    channel: String,
+    pub channel: String,
     is_up: AtomicBool,
+    /// Counts the reconnects.
+    socket: AtomicU64,
     /// The client has closed it or was killed, so it is never restored.
     is_closed: AtomicBool,
     /// The reply to the next call of the lock script is lost.
@@ -76,7 +109,7 @@ pub struct Connection {
     pub round_trip: Mutex<Duration>,
     /// How many requests the client has sent to the lock script.
     pub requests: AtomicUsize,
-    events: UnboundedSender<EventInFlight>,
+    events: UnboundedSender<InFlight>,
 }
 
 impl Connection {
@@ -88,9 +121,17 @@ impl Connection {
         self.is_closed.load(SeqCst)
     }
 
-    fn send(&self, event: Event, delay: Duration) {
+    /// Returns whether a request that was sent on this socket can still arrive.
+    pub fn carries(&self, socket: u64) -> bool {
+        self.is_up() && self.socket.load(SeqCst) == socket
+    }
+
+    fn send(&self, incoming: Incoming, delay: Duration) {
         let arrives_at = Instant::now() + delay;
-        let _ = self.events.send(EventInFlight { arrives_at, event });
+        let _ = self.events.send(InFlight {
+            arrives_at,
+            incoming,
+        });
     }
 }
 
@@ -118,8 +159,21 @@ impl Node {
     }
 
     pub fn with_capabilities(script: &str, capabilities: Capabilities) -> Arc<Self> {
+        Self::start(script, capabilities, None)
+    }
+
+    /// Returns a node without random faults, whose epoch has been open for a long time.
+    pub fn with_epochs(capabilities: Capabilities, hosting: Hosting) -> Arc<Self> {
+        let node = Self::start(LOCK_SCRIPT, capabilities, Some(Epochs::new(hosting)));
+        node.epochs().establish(&mut node.server.lock().unwrap());
+        node.heal();
+        node
+    }
+
+    fn start(script: &str, capabilities: Capabilities, epochs: Option<Epochs>) -> Arc<Self> {
         Arc::new(Self {
             capabilities,
+            epochs,
             server: Mutex::default(),
             script: match capabilities.needs_polling {
                 true => [POLLING_PRELUDE, script].concat(),
@@ -131,6 +185,10 @@ impl Node {
             stops: Mutex::default(),
             backoff_threshold: Mutex::new(BACKOFF_THRESHOLD),
         })
+    }
+
+    pub fn epochs(&self) -> &Epochs {
+        self.epochs.as_ref().expect("the node has epochs")
     }
 
     pub fn set_delay(&self, delay: Delay) {
@@ -156,16 +214,13 @@ impl Node {
         server
     }
 
-    pub fn accept(
-        &self,
-        client_id: &str,
-        events: UnboundedSender<EventInFlight>,
-    ) -> Arc<Connection> {
+    pub fn accept(&self, client_id: &str, events: UnboundedSender<InFlight>) -> Arc<Connection> {
         let channel = format!("wake:{client_id}");
         self.server().db.subscriptions.insert(channel.clone());
         let connection = Arc::new(Connection {
             channel,
             is_up: AtomicBool::new(true),
+            socket: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             loses_reply: AtomicBool::new(false),
             round_trip: Mutex::default(),
@@ -184,6 +239,22 @@ impl Node {
         trace(format_args!("{time:?} {keys:?} {argv:?} -> {reply:?}"));
         for message in take_messages(&mut server) {
             self.publish(message);
+        }
+        reply
+    }
+
+    /// Runs the epoch script, and delivers its announcement.
+    pub fn execute_epoch(&self, argv: &[&str]) -> Result<Vec<String>, OutOfMemory> {
+        let mut server = self.server();
+        let reply = self.epochs().execute(&mut server, argv);
+        trace(format_args!(
+            "{:?} epoch {argv:?} -> {reply:?}",
+            self.started.elapsed()
+        ));
+        if !take_messages(&mut server).is_empty() {
+            for connection in self.connections().iter().filter(|it| it.is_up()) {
+                connection.send(Incoming::Announcement, self.latency(connection));
+            }
         }
         reply
     }
@@ -220,7 +291,7 @@ impl Node {
                 if self.fault_one_in(50) {
                     delay += up_to(12 * SECOND);
                 }
-                connection.send(event.clone(), delay);
+                connection.send(Incoming::Message(event.clone()), delay);
             }
         }
     }
@@ -259,14 +330,15 @@ impl Node {
     pub fn disconnect(&self, connection: &Connection) {
         connection.is_up.store(false, SeqCst);
         self.server().db.subscriptions.remove(&connection.channel);
-        connection.send(Event::Disconnected, Duration::ZERO);
+        connection.send(Incoming::Disconnected, Duration::ZERO);
     }
 
     /// Moves every client to a new primary, which has all the data, but hides its offsets.
     pub fn fail_over(&self) {
+        self.epochs.iter().for_each(Epochs::on_new_server);
         for connection in self.connections() {
             self.reconnect(&connection);
-            connection.send(Event::PrimaryChanged(LostWrites::Unknown), Duration::ZERO);
+            connection.send(Incoming::FailedOver, Duration::ZERO);
         }
     }
 
@@ -294,6 +366,53 @@ impl Node {
         }
     }
 
+    pub fn snapshot(&self) -> Keys {
+        self.server().db.keys.clone()
+    }
+
+    /// Replaces the server with one that has `keys`. No client notices, or is connected to it yet.
+    pub fn replace_server(&self, keys: Keys) {
+        trace(format_args!(
+            "{:?} restart with {keys:?}",
+            self.started.elapsed()
+        ));
+        for connection in self.connections() {
+            connection.is_up.store(false, SeqCst);
+        }
+        self.epochs().on_new_server();
+        let db = &mut self.server().db;
+        db.keys = keys;
+        db.subscriptions.clear();
+    }
+
+    /// Like [`replace_server`](Self::replace_server), but each client notices, and returns after `absence`.
+    pub async fn restart(&self, keys: Keys, absence: impl Fn(&Connection) -> Duration) {
+        self.replace_server(keys);
+        let outage = async |connection: Arc<Connection>| {
+            self.disconnect(&connection);
+            sleep(absence(&connection)).await;
+            self.reconnect(&connection);
+        };
+        join_all(self.connections().into_iter().map(outage)).await;
+    }
+
+    pub fn flush(&self) {
+        trace(format_args!("{:?} flush", self.started.elapsed()));
+        self.server().db.keys.clear();
+    }
+
+    /// Evicts one in `count` of the keys that have an expiry, as a `volatile-*` policy may.
+    pub fn evict(&self, count: u32) {
+        self.server().db.keys.retain(|key, entry| {
+            let is_evicted = entry.expires_at_ms.is_some() && one_in(count);
+            if is_evicted {
+                tracing::debug!("the server evicts {key}");
+                trace(format_args!("{:?} evict {key}", self.started.elapsed()));
+            }
+            !is_evicted
+        });
+    }
+
     /// Stops network faults and restores every connection.
     pub fn heal(&self) {
         self.faults_enabled.store(false, SeqCst);
@@ -308,7 +427,8 @@ impl Node {
         }
         self.server().db.subscriptions.insert(connection.channel.clone());
         connection.is_up.store(true, SeqCst);
-        connection.send(Event::Reconnected, Duration::ZERO);
+        let socket = connection.socket.fetch_add(1, SeqCst) + 1;
+        connection.send(Incoming::Connected { socket }, Duration::ZERO);
     }
 
     fn connections(&self) -> Vec<Arc<Connection>> {

@@ -6,7 +6,7 @@ use simulation::database::Message;
 use simulation::server::Server;
 
 use crate::encode::{self, Item};
-use crate::protocol::{Event, Request, Strings, codec, ticket_number};
+use crate::protocol::{Claim, Event, Request, Strings, codec, ticket_number};
 
 pub const INSPECT_SCRIPT: &str = include_str!("../../../lua/inspect.v2.lua");
 pub const FENCED_SCRIPT: &str = include_str!("../../../lua/fenced.v3.lua");
@@ -44,6 +44,15 @@ impl ScriptCall {
         encode::write_arguments(items, &mut argv);
         let argv = argv.to_vec();
         Self { keys, argv }
+    }
+
+    pub fn reclaim(claim: &Claim) -> Self {
+        let mut argv = Strings::default();
+        encode::write_reclaim(&claim.request, claim.token, claim.age, &mut argv);
+        Self {
+            keys: lock_keys(&claim.request.lock).into(),
+            argv: argv.to_vec(),
+        }
     }
 
     pub fn receipt(request: &Request) -> Self {

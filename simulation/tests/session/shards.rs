@@ -8,7 +8,8 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use crate::clock::Clock;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, FencedWrite, LockInfo, Operation, Reply, Request, Result,
+    Backend, BackendHandle, Capabilities, Claim, FencedWrite, LockInfo, Operation, Reply, Request,
+    Result,
 };
 
 struct Shards(Vec<Arc<dyn Backend>>);
@@ -62,6 +63,10 @@ impl Backend for Shards {
         self.of(name).accepts_requests()
     }
 
+    fn is_recovering(&self, name: &str) -> bool {
+        self.of(name).is_recovering(name)
+    }
+
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
         self.of(name).queue_idle_time(name).await
     }
@@ -78,6 +83,10 @@ impl Backend for Shards {
         self.of(&request.lock).call(operation, request).await
     }
 
+    async fn reclaim(&self, claim: &Claim) -> Result<Reply> {
+        self.of(&claim.request.lock).reclaim(claim).await
+    }
+
     async fn has_receipt(&self, request: &Request) -> Result<bool> {
         self.of(&request.lock).has_receipt(request).await
     }
@@ -88,6 +97,10 @@ impl Backend for Shards {
 
     async fn inspect_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         self.of(name).inspect_holders(name).await
+    }
+
+    async fn inspect_possible_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
+        self.of(name).inspect_possible_holders(name).await
     }
 
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {

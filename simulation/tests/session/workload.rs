@@ -217,7 +217,9 @@ impl Worker {
             1 => {
                 let duration = up_to(3 * SECOND);
                 let until = Instant::now() + duration;
-                if guard.keep_for(duration).await.is_ok() {
+                let losses = self.checker().data_losses();
+                if guard.keep_for(duration).await.is_ok() && self.checker().data_losses() == losses
+                {
                     for (name, share) in attempt.shares() {
                         self.checker().record_kept_hold(name, share, until);
                     }

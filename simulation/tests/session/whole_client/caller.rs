@@ -180,6 +180,7 @@ impl Caller {
             Fault::Stall(length) => advance(length).await,
             Fault::Close => world.start_closing(client),
             Fault::FillServer(length) => world.fill_server(length),
+            Fault::Lose(loss) => world.lose_data(loss),
         }
         // Lets a kill or a pause take effect before the next step.
         tokio::task::yield_now().await;

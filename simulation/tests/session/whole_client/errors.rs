@@ -79,7 +79,7 @@ impl Caller {
         let state = self.world.state(self.client);
         match error {
             LockError::Closed => state.close_called_at.is_some(),
-            LockError::Unavailable(_) => state.is_impaired,
+            LockError::Unavailable(_) => state.is_impaired || self.may_give_up_at_gate(call),
             LockError::Refused(message) => ["needs its own value", "cannot detach", "of memory"]
                 .iter()
                 .any(|reason| message.contains(reason)),
@@ -95,6 +95,15 @@ impl Caller {
             #[allow(unreachable_patterns, reason = "a new error has no cause yet")]
             _ => false,
         }
+    }
+
+    /// A closed gate is a delay. It fails only an acquire that has asked not to wait for long.
+    fn may_give_up_at_gate(&self, call: Call) -> bool {
+        let Call::Acquire(step) = call else {
+            return false;
+        };
+        let is_impatient = step.fails_fast || !step.is_single_attempt() && step.timeout.is_some();
+        is_impatient && self.world.aftermath.lock().unwrap().may_close_gate
     }
 
     fn may_time_out(&self, call: Call) -> bool {

@@ -15,6 +15,18 @@ use crate::protocol::Kind;
 use crate::{MILLI, SECOND, one_in, pick};
 
 pub fn generate() -> Program {
+    with_faults(|generator, steps| match fastrand::u8(..10) {
+        0 | 1 => {}
+        2 | 3 => steps.insert(0, generator.fault_at_a_seam()),
+        _ => insert_fault(steps, random_fault()),
+    })
+}
+
+pub fn without_faults() -> Program {
+    with_faults(|_, _| {})
+}
+
+fn with_faults(add_to: impl FnOnce(&Generator, &mut Vec<Step>)) -> Program {
     // Few names and clients make the tasks meet.
     let generator = Generator {
         names: repeat_with(|| pick(&NAMES)).take(3).collect(),
@@ -26,11 +38,7 @@ pub fn generate() -> Program {
         steps: generator.steps(3, 3),
     };
     let mut tasks: Vec<_> = repeat_with(task).take(fastrand::usize(2..=5)).collect();
-    match fastrand::u8(..10) {
-        0 | 1 => {}
-        2 | 3 => tasks[0].steps.insert(0, generator.fault_at_a_seam()),
-        _ => insert_fault(&mut tasks[0].steps, random_fault()),
-    }
+    add_to(&generator, &mut tasks[0].steps);
     fastrand::shuffle(&mut tasks);
     Program {
         cache_capacity: pick(&[1, 2, 64, 64]),
@@ -318,7 +326,7 @@ pub fn write(key: &'static str, body: Vec<Step>) -> Step {
     Step::new(Action::Lock(lock), body)
 }
 
-fn once(body: Vec<Step>) -> Step {
+pub fn once(body: Vec<Step>) -> Step {
     let (slot, timeout) = (fastrand::u64(1..3), one_in(2).then_some(SECOND));
     Step::new(Action::Once { slot, timeout }, body)
 }
@@ -460,7 +468,7 @@ fn for_each_lookup(steps: &mut [Step], change: &impl Fn(&mut Lookup)) {
 }
 
 /// Inserts the fault at any depth.
-fn insert_fault(steps: &mut Vec<Step>, fault: Fault) {
+pub fn insert_fault(steps: &mut Vec<Step>, fault: Fault) {
     let index = fastrand::usize(..steps.len());
     if !steps[index].body.is_empty() && fastrand::bool() {
         return insert_fault(&mut steps[index].body, fault);

@@ -78,6 +78,7 @@ impl Caller {
         let has_succeeded = AtomicBool::new(false);
         let work = async |held| {
             let is_due = slot > self.world.observer().completed_slot;
+            let is_due = is_due || self.world.aftermath.lock().unwrap().may_lack_record;
             let detail = || format!("slot {slot} ran again");
             self.check(Property::OneSuccessPerSlot, is_due, detail);
             attempt.clone().run_callee(held, body).await?;
@@ -199,7 +200,7 @@ impl Attempt {
         }
         self.caller
             .check_bound(self.step.targets[0].name, self.started, self.step.bound);
-        let single_attempt = (self.step.style == Style::TryCall).then_some(Duration::ZERO);
+        let single_attempt = self.step.is_single_attempt().then(|| self.time_at_closed_gate());
         if let Some(limit) = single_attempt.or(self.step.timeout).filter(|_| !self.may_be_paused())
         {
             let waited = self.started.elapsed();
@@ -210,6 +211,14 @@ impl Attempt {
         if self.step.fails_fast {
             self.check_that_no_outage_was_awaited();
         }
+    }
+
+    /// A single attempt waits for its answer, even if that takes until the gate opens.
+    fn time_at_closed_gate(&self) -> Duration {
+        let id = &self.caller.process().id;
+        let nodes = self.caller.world.nodes.iter();
+        let closed_until = nodes.filter_map(|node| node.epochs().closed_until(id)).max();
+        closed_until.map_or(Duration::ZERO, |time| time - self.started)
     }
 
     /// An acquire that is not polled cannot return. A load is paused once an outage has outlasted the

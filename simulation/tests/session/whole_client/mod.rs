@@ -12,6 +12,7 @@
 //! 5. No silent hang: only a program that hangs logs a cycle of calls. [`cycles`] generates the
 //!    programs that hang in one, and have to log it.
 //!
+//! [`losses`] checks the same through restarts, old snapshots, flushes and evictions.
 //! [`order`] checks that a fair queue keeps its order through outages and the loss of its data.
 //!
 //! A feature is finished when [`generator`] or [`traffic`] uses it.
@@ -24,6 +25,7 @@ mod generator;
 mod idle;
 mod locking;
 mod lookup;
+mod losses;
 mod observer;
 mod order;
 mod overload;
@@ -62,7 +64,10 @@ const DEFAULT_PROGRAMS: u64 = 1200;
 
 fn generate(seed: u64) -> Program {
     fastrand::seed(seed);
-    let mut program = generate_steps(seed);
+    add_options(generate_steps(seed))
+}
+
+fn add_options(mut program: Program) -> Program {
     if one_in(2) {
         program.tasks.iter_mut().for_each(|task| generator::fail_fast(&mut task.steps));
     }
@@ -184,15 +189,37 @@ fn generate_runners(seed: u64) -> Program {
 
 #[test]
 fn runners_complete_each_slot_once_and_stop() {
-    const PROGRAMS: u64 = 300;
-    let (seeds, coverage) = (seeds(PROGRAMS), Coverage::of(&runners::BRANCHES));
-    let is_full_sample = seeds.end - seeds.start >= PROGRAMS;
-    for (branch, count) in check_and_count(seeds, generate_runners, coverage.into()).counts() {
+    check_branches(300, generate_runners, &runners::BRANCHES);
+}
+
+fn generate_losses(seed: u64) -> Program {
+    fastrand::seed(seed);
+    add_options(losses::generate())
+}
+
+#[test]
+fn programs_are_safe_through_a_loss_of_data() {
+    check_branches(losses::PROGRAMS, generate_losses, &losses::BRANCHES);
+}
+
+/// A sample of at least the default size has to reach each of the `branches`.
+fn check_branches(programs: u64, generate: fn(u64) -> Program, branches: &[&'static str]) {
+    let (seeds, coverage) = (seeds(programs), Coverage::of(branches));
+    let is_full_sample = seeds.end - seeds.start >= programs;
+    for (branch, count) in check_and_count(seeds, generate, coverage.into()).counts() {
         println!("{count:9} times: {branch}");
         assert!(
             count > 0 || !is_full_sample,
             "no program reaches {branch:?}"
         );
+    }
+}
+
+#[test]
+fn a_seed_with_a_loss_replays_exactly() {
+    for seed in 0..30 {
+        let fingerprint = || run(seed, &generate_losses(seed)).map_err(|it| it.property);
+        assert_eq!(fingerprint(), fingerprint(), "seed {seed}");
     }
 }
 

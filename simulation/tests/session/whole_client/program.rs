@@ -7,6 +7,8 @@ use std::num::NonZeroU32;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use super::losses::Loss;
+use crate::epochs::Hosting;
 use crate::protocol::Kind;
 use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::uneven::Delay;
@@ -45,6 +47,7 @@ pub struct Program {
     pub round_trips: [Duration; CLIENTS],
     pub delay: Delay,
     pub shards: usize,
+    pub hosting: Hosting,
     /// The only shard that a fault of the network or the server affects. `None` stands for all.
     pub faulty_shard: Option<usize>,
     pub tasks: Vec<Task>,
@@ -240,6 +243,8 @@ pub enum Fault {
     Stall(Duration),
     Close,
     FillServer(Duration),
+    /// The server loses data. Unlike other faults, it can occur twice in a program.
+    Lose(Loss),
 }
 
 pub fn count(steps: &[Step], predicate: impl Fn(&Step) -> bool + Copy) -> u32 {
@@ -275,6 +280,7 @@ impl Program {
             round_trips: [Duration::ZERO; CLIENTS],
             delay: Delay::Even,
             shards: 1,
+            hosting: Hosting::default(),
             faulty_shard: None,
             tasks,
         }
@@ -305,6 +311,10 @@ impl Lookup {
 }
 
 impl LockStep {
+    pub fn is_single_attempt(&self) -> bool {
+        self.style == Style::TryCall || self.timeout == Some(Duration::ZERO)
+    }
+
     pub fn new(name: &'static str, kind: Kind, style: Style) -> Self {
         Self {
             targets: vec![Target { name, kind }],

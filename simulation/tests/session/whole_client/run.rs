@@ -109,6 +109,7 @@ fn progress_bound(program: &Program, fault: Option<Fault>) -> Duration {
                 | Fault::Disconnect(length)
                 | Fault::Failover(length),
             ) => length,
+            Action::Fault(Fault::Lose(loss)) => loss.longest_delay(),
             _ => Duration::ZERO,
         };
         steps.iter().map(|it| of_step(it) + own_time(&it.body)).sum()
@@ -166,7 +167,10 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
         NAMES.iter().find_map(|name| {
             let lock = world.nodes.iter().find_map(|it| it.inspect(name))?;
             let mut tickets = lock.holders.into_iter().chain(lock.waiters);
-            tickets.find(|it| is_open(&it.client) && is_due(name, &it.ticket))
+            let revived = &world.aftermath.lock().unwrap().revived;
+            tickets.find(|it| {
+                is_open(&it.client) && is_due(name, &it.ticket) && !revived.contains(&it.ticket)
+            })
         })
     };
     // Loads and writes outlive their callers. Each has a reference to the world.

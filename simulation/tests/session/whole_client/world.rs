@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use simulation::LOCK_SCRIPT;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::losses::Aftermath;
 use super::observer::{Observer, Property};
 use super::program::{CLIENTS, Fault, KEYS, Mode, Program};
 use super::signal::Signal;
@@ -24,7 +24,7 @@ pub struct World {
     /// One for each shard.
     pub nodes: Vec<Arc<Node>>,
     /// Those that a fault of the network or the server affects.
-    faulty_nodes: Vec<Arc<Node>>,
+    pub faulty_nodes: Vec<Arc<Node>>,
     pub clients: Vec<Process>,
     pub mode: Mode,
     pub lease: Duration,
@@ -34,6 +34,7 @@ pub struct World {
     pub cache_weight: Option<u64>,
     pub cache_lease: Option<Duration>,
     observer: Mutex<Observer>,
+    pub aftermath: Mutex<Aftermath>,
     pub parked: Mutex<Vec<BoxFuture<'static, ()>>>,
     /// Ends the work that hangs.
     pub is_over: Arc<Signal<bool>>,
@@ -74,7 +75,7 @@ pub struct Outage {
 
 impl State {
     /// An outage that overlaps the previous one extends it.
-    fn begin_outage(&mut self, length: Duration) {
+    pub fn begin_outage(&mut self, length: Duration) {
         let now = Instant::now();
         let previous = self.outage.filter(|previous| previous.end >= now);
         self.outage = Some(Outage {
@@ -118,10 +119,9 @@ impl World {
         } else {
             SENTINEL
         };
-        let start_node = |_| Node::with_capabilities(LOCK_SCRIPT, setup.capabilities());
+        let start_node = |_| Node::with_epochs(setup.capabilities(), program.hosting);
         let nodes = Vec::from_iter((0..program.shards).map(start_node));
         for node in &nodes {
-            node.heal();
             node.set_delay(program.delay);
             *node.backoff_threshold.lock().unwrap() = program.backoff_threshold;
         }
@@ -167,6 +167,7 @@ impl World {
             cache_capacity: program.cache_capacity,
             cache_weight: program.cache_weight,
             observer: Mutex::new(Observer::new()),
+            aftermath: Mutex::default(),
             parked: Mutex::default(),
             is_over: Arc::default(),
         })
@@ -273,6 +274,7 @@ impl World {
     }
 
     pub fn fail_over(&self, length: Duration) {
+        self.aftermath.lock().unwrap().may_close_gate = true;
         for node in self.faulty_nodes.clone() {
             for (client, Process { id, .. }) in self.clients.iter().enumerate() {
                 self.impair(client, |state| state.begin_outage(length));
@@ -312,7 +314,7 @@ impl World {
     }
 
     /// Ends a fault after `length`, or when the program is over.
-    fn after(&self, length: Duration, end_fault: impl FnOnce() + Send + 'static) {
+    pub fn after(&self, length: Duration, end_fault: impl FnOnce() + Send + 'static) {
         let is_over = self.is_over.clone();
         tokio::spawn(async move {
             tokio::select! {

@@ -2,7 +2,7 @@
 //!
 //! Jobs queue one by one behind a gate, and one fault strikes while they run. The only jobs that may be
 //! passed are those of the manual's exceptions that can occur here: their runner is still away, or it
-//! has relaxed its rechecks and has yet to notice a flush, or has let a hold from a snapshot expire, or
+//! has relaxed its rechecks and has yet to notice a deletion, or has let a hold from a snapshot expire, or
 //! still runs a job that a snapshot has put back into the queue. The queue must also keep moving.
 
 mod returns;
@@ -14,18 +14,19 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use simulation::database::Entry;
-use simulation::{LOCK_SCRIPT, seeds};
+use simulation::database::Keys;
+use simulation::seeds;
 use tokio::task::{self, JoinHandle};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::coverage::Coverage;
 use crate::engine::{LockTable, RETRY_DELAY};
+use crate::epochs::Hosting;
 use crate::error::LockError;
 use crate::history::connect;
 use crate::locks::Lock;
 use crate::node::{CLUSTER, Node, POLLING, SENTINEL};
-use crate::protocol::timing::{GRACE_PERIOD, RECHECK_INTERVAL, RELAXED_RECHECK_INTERVAL};
+use crate::protocol::timing::{GATE, GRACE_PERIOD, RECHECK_INTERVAL, RELAXED_RECHECK_INTERVAL};
 use crate::protocol::{Capabilities, HANDOFF_LEASE, Kind};
 use crate::uneven::Delay;
 use crate::{MILLI, SECOND, one_in, pick, up_to};
@@ -37,8 +38,6 @@ const LEASE: Duration = Duration::from_secs(30);
 const DRAIN_TIME: Duration = Duration::from_secs(600);
 /// After an outage, the clients reconnect within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
-
-type Keys = BTreeMap<String, Entry>;
 
 /// How the waiters repeat their requests.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -97,6 +96,8 @@ enum Fault {
     Outage(Data),
     /// The server loses its data, and no connection drops.
     Flush,
+    /// Somebody deletes the lock's keys. The epoch goes on, so no client is told.
+    Deletion,
     /// The first runner is disconnected for a while.
     Absence,
     /// The first runner never returns.
@@ -111,11 +112,12 @@ enum Data {
     Nothing,
 }
 
-const FAULTS: [Fault; 6] = [
+const FAULTS: [Fault; 7] = [
     Fault::Outage(Data::All),
     Fault::Outage(Data::OldSnapshot),
     Fault::Outage(Data::Nothing),
     Fault::Flush,
+    Fault::Deletion,
     Fault::Absence,
     Fault::Crash,
 ];
@@ -213,8 +215,7 @@ fn age_of_own_hold(node: &Node) -> Option<Duration> {
 
 impl Site {
     fn new(primitive: Primitive, rechecks: Rechecks, runners: usize) -> Self {
-        let node = Node::with_capabilities(LOCK_SCRIPT, rechecks.capabilities());
-        node.heal();
+        let node = Node::with_epochs(rechecks.capabilities(), Hosting::default());
         let nodes = [node.clone()];
         Self {
             runners: (0..runners).map(|index| connect(&nodes, index, LEASE)).collect(),
@@ -274,6 +275,23 @@ impl Site {
         self.node.reconnect(&connection);
     }
 
+    fn delete_lock(&self) {
+        self.node.server().db.keys.retain(|key, _| !key.starts_with("{a}"));
+    }
+
+    /// Completes when every runner has noticed a loss of data, and may send requests again.
+    async fn gates_open(&self) {
+        let is_open = |runner: &Arc<LockTable>| {
+            let session = &runner.session;
+            self.node.epochs().closed_until(&session.config.client_id).is_some()
+                && session.backend.accepts_requests()
+        };
+        let deadline = Instant::now() + self.rechecks.longest_interval() + GATE + SECOND;
+        while !self.runners.iter().all(is_open) && Instant::now() < deadline {
+            sleep(5 * MILLI).await;
+        }
+    }
+
     /// Returns the runners that have a hold on the server that expires within `time`.
     fn runners_with_a_hold_that_expires_within(&self, time: Duration) -> BTreeSet<usize> {
         let holders = self.node.inspect("a").into_iter().flat_map(|lock| lock.holders);
@@ -296,10 +314,16 @@ impl Site {
             Fault::Outage(data) => {
                 match data {
                     Data::All => {}
-                    Data::OldSnapshot => self.node.server().db.keys = snapshot,
-                    Data::Nothing => self.node.server().db.keys.clear(),
+                    Data::OldSnapshot => self.node.replace_server(snapshot),
+                    Data::Nothing => self.node.replace_server(Keys::new()),
                 }
-                excused = self.runners_with_a_hold_that_expires_within(length + 2 * RECONNECT_TIME);
+                let gate = if data == Data::All {
+                    Duration::ZERO
+                } else {
+                    GATE
+                };
+                excused = self
+                    .runners_with_a_hold_that_expires_within(length + 2 * RECONNECT_TIME + gate);
                 if self.primitive != Primitive::Lock {
                     // Of the jobs that were just granted together, some learn of it only afterwards.
                     excused.extend(
@@ -308,15 +332,23 @@ impl Site {
                 }
                 let outage = |runner| self.disconnect(runner, length + up_to(RECONNECT_TIME));
                 join_all((0..self.runners.len()).map(outage)).await;
+                if data != Data::All {
+                    self.gates_open().await;
+                    max_idle += RETRY_DELAY;
+                }
                 if data == Data::OldSnapshot {
-                    // The first to return may find a queue that gives no reason to wait for the others.
-                    excused.extend(0..self.runners.len());
                     // A client that is still away misses the message about its finished job.
                     max_idle += HANDOFF_LEASE + 2 * interval;
                 }
             }
             Fault::Flush => {
-                self.node.server().db.keys.clear();
+                self.node.flush();
+                excused.clear();
+                self.gates_open().await;
+                max_idle += RETRY_DELAY;
+            }
+            Fault::Deletion => {
+                self.delete_lock();
                 excused.clear();
                 // A relaxed waiter's next recheck can be later than the grace period.
                 if self.rechecks == Rechecks::Relaxed {
@@ -335,8 +367,8 @@ impl Site {
         let ended_at = Instant::now();
         // A waiter whose request has failed just before the reconnect sleeps before it repeats it.
         let retried_at = match fault {
-            Fault::Outage(_) | Fault::Absence => ended_at + RETRY_DELAY,
-            Fault::Flush | Fault::Crash => ended_at,
+            Fault::Outage(_) | Fault::Flush | Fault::Absence => ended_at + RETRY_DELAY,
+            Fault::Deletion | Fault::Crash => ended_at,
         };
         Aftermath {
             ended_at,
@@ -346,8 +378,8 @@ impl Site {
             excused_until: retried_at
                 + match fault {
                     Fault::Crash => 3600 * SECOND,
-                    Fault::Flush => interval + self.slack(),
-                    Fault::Outage(_) | Fault::Absence => self.slack(),
+                    Fault::Deletion => interval + self.slack(),
+                    Fault::Outage(_) | Fault::Flush | Fault::Absence => self.slack(),
                 },
             evicted_at: BTreeMap::new(),
             max_idle,
@@ -456,7 +488,7 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
         site.node.set_delay(site.delay);
     }
     // Without a reconnect, a waiter that backs off learns of a loss only at its next recheck.
-    if fault != Fault::Flush && one_in(2) {
+    if !matches!(fault, Fault::Flush | Fault::Deletion) && one_in(2) {
         *site.node.backoff_threshold.lock().unwrap() = NonZeroU32::MIN;
     }
     let runners = site.runners.len();
@@ -474,7 +506,7 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
         let (runner, length) = random_job();
         site.submit(runner, length).await;
         if index == snapshot_after {
-            snapshot = site.node.server().db.keys.clone();
+            snapshot = site.node.snapshot();
         }
     }
     sleep(up_to(2 * HANDOFF_LEASE)).await;
@@ -486,9 +518,9 @@ async fn run(seed: u64, fault: Fault, rechecks: Rechecks, tally: &mut Tally) -> 
         finished.remove(&waiter.ticket);
     }
     let mut aftermath = site.inflict(fault, snapshot).await;
-    // A newcomer cannot know of the waiters that have yet to notice a flush.
+    // A newcomer cannot know of the waiters that have yet to notice a deletion.
     sleep(
-        if fault == Fault::Flush {
+        if fault == Fault::Deletion {
             rechecks.longest_interval()
         } else {
             aftermath.retries.end - aftermath.ended_at
@@ -567,12 +599,12 @@ fn order_holds_in_polling_mode() {
     check_sample(Rechecks::Polling, 24);
 }
 
-/// Nine readers are granted together, and only four of them poll before the flush.
+/// Nine readers are granted together, and only four of them poll before the deletion.
 #[test]
-fn flush_during_a_joint_handoff_keeps_the_order_of_the_other_jobs() {
+fn deletion_during_a_joint_handoff_keeps_the_order_of_the_other_jobs() {
     let tally = &mut Tally::default();
     assert_eq!(
-        run(1805229435273, Fault::Flush, Rechecks::Polling, tally),
+        run(1805229435273, Fault::Deletion, Rechecks::Polling, tally),
         Ok(())
     );
 }

@@ -39,7 +39,7 @@ async fn readers_return_together_if_a_newcomer_has_come_first() {
     let _gate = site.lock(1, true).await.unwrap();
     let readers = tokio::spawn(join_all((0..10).map(|_| site.lock(0, false).lock())));
     sleep(SECOND).await;
-    site.node.server().db.keys.clear();
+    site.delete_lock();
     let _newcomer = site.lock(1, false).await.unwrap();
     let guards = timeout(RECHECK_INTERVAL, readers).await.expect("one recheck should suffice");
     assert!(guards.unwrap().iter().all(Result::is_ok));

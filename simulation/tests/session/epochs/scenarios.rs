@@ -1,0 +1,200 @@
+//! Fixed cases of a holder and a rival, whose server loses its data.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::poll;
+use simulation::database::Keys;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Hosting;
+use crate::cache::Cache;
+use crate::engine::{IdlePolicy, LockTable, MIN_WINDOW, Session, SessionConfig};
+use crate::error::LockError;
+use crate::locks::Lock;
+use crate::node::{Node, SENTINEL};
+use crate::owner::Owner;
+use crate::protocol::Kind;
+use crate::protocol::timing::GATE;
+use crate::{MILLI, SECOND, transport};
+
+const SINGLE: Kind = Kind::Semaphore { limit: 1 };
+
+struct Site {
+    node: Arc<Node>,
+    holder: Arc<LockTable>,
+    rival: Arc<LockTable>,
+}
+
+fn lock(client: &Arc<LockTable>, kind: Kind, name: &str) -> Lock {
+    Lock::new(kind, [client.entry(name.to_owned())])
+}
+
+impl Site {
+    fn new() -> Self {
+        fastrand::seed(0);
+        let node = Node::with_epochs(SENTINEL.capabilities(), Hosting::default());
+        let [holder, rival] = ["holder", "rival"].map(|id| {
+            let config = SessionConfig {
+                client_id: id.to_owned(),
+                lease: 30 * SECOND,
+                unavailable_after: 10 * SECOND,
+                min_cache_window: MIN_WINDOW,
+            };
+            let session = Session::start(transport::open(&node, id), config);
+            LockTable::new(session, IdlePolicy::Release)
+        });
+        Self {
+            node,
+            holder,
+            rival,
+        }
+    }
+
+    /// The rival returns at once. Completes when the holder has returned too.
+    async fn restart(&self, keys: Keys, absence: Duration) {
+        let of_holder = |channel: &str| absence * u32::from(channel.ends_with("holder"));
+        self.node.restart(keys, |it| of_holder(&it.channel)).await;
+    }
+
+    async fn is_busy(&self, kind: Kind, name: &str) -> bool {
+        lock(&self.rival, kind, name).try_lock().await.unwrap().is_none()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_returns_within_the_gate_keeps_every_kind_of_hold() {
+    for has_snapshot in [false, true] {
+        let site = Site::new();
+        // The snapshot has the names, but none of the holds.
+        for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+            assert!(!site.is_busy(Kind::Write, name).await);
+        }
+        sleep(SECOND).await;
+        let keys = if has_snapshot {
+            site.node.snapshot()
+        } else {
+            Keys::new()
+        };
+        let own = |kind, name| lock(&site.holder, kind, name);
+        let owner = Owner::new();
+        let mut guards = vec![
+            own(Kind::Write, "a").await.unwrap(),
+            own(Kind::Exclusive, "b").await.unwrap(),
+            own(Kind::Fair, "c").await.unwrap(),
+            own(Kind::Read, "d").await.unwrap(),
+            own(SINGLE, "e").await.unwrap(),
+            Lock::all([own(Kind::Exclusive, "f"), own(Kind::Exclusive, "g")]).await.unwrap(),
+            owner.scope(own(Kind::Read, "h").lock()).await.unwrap(),
+            owner.scope(own(Kind::Write, "h").lock()).await.unwrap(),
+        ];
+        guards[0].downgrade().await.unwrap();
+        sleep(SECOND).await;
+
+        let rival = async {
+            sleep(50 * MILLI).await;
+            for name in ["a", "b", "c", "d", "f", "g", "h"] {
+                assert!(site.is_busy(Kind::Write, name).await, "{name}");
+            }
+            assert!(site.is_busy(SINGLE, "e").await && site.is_busy(Kind::Read, "h").await);
+            assert!(!site.is_busy(Kind::Read, "a").await);
+        };
+        tokio::join!(biased; site.restart(keys, GATE - 100 * MILLI), rival);
+        sleep(60 * SECOND).await;
+        for guard in guards {
+            guard.unlock().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_misses_the_gate_is_told_of_its_loss() {
+    let site = Site::new();
+    let guard = lock(&site.holder, Kind::Exclusive, "a").await.unwrap();
+    site.restart(Keys::new(), GATE + 100 * MILLI).await;
+    timeout(100 * MILLI, guard.lost()).await.unwrap();
+    assert!(!site.is_busy(Kind::Exclusive, "a").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn flush_waits_for_a_distant_holder_and_no_longer() {
+    let site = Site::new();
+    let guard = lock(&site.holder, Kind::Exclusive, "a").await.unwrap();
+    *site.node.connection("holder").round_trip.lock().unwrap() = 400 * MILLI;
+    site.node.flush();
+    let flushed_at = Instant::now();
+    assert!(site.is_busy(Kind::Exclusive, "a").await);
+    assert!(flushed_at.elapsed() < GATE / 2);
+    guard.unlock().await.unwrap();
+}
+
+/// Its task is not polled during the recovery, so the hold is not reclaimed.
+#[tokio::test(start_paused = true)]
+async fn grant_from_before_a_loss_is_requested_again() {
+    let site = Site::new();
+    sleep(SECOND).await;
+    let mut acquire = pin!(lock(&site.holder, Kind::Exclusive, "a").try_lock());
+    assert!(poll!(&mut acquire).is_pending());
+    sleep(20 * MILLI).await;
+    assert!(site.is_busy(Kind::Exclusive, "a").await);
+    site.node.flush();
+    let _guard = lock(&site.rival, Kind::Exclusive, "a").await.unwrap();
+    assert!(acquire.await.unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_does_not_revive_an_entry_that_a_writer_has_revoked() {
+    let site = Site::new();
+    let cache = Cache::new(site.holder.clone(), "c".to_owned(), 8);
+    let get = async |row: u64| *cache.get("x", async { Ok::<_, LockError>(row) }).await.unwrap();
+    assert_eq!(get(1).await, 1);
+    let snapshot = site.node.snapshot();
+    site.node.cut_off("holder");
+    lock(&site.rival, Kind::Write, "c:x").await.unwrap().unlock().await.unwrap();
+    site.restart(snapshot, SECOND).await;
+    sleep(GATE).await;
+    assert_eq!(get(2).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_slot_does_not_run_again_after_a_restart() {
+    for has_snapshot in [false, true] {
+        let site = Site::new();
+        let runs = async |client, slot| {
+            let work = async |_| Ok::<_, LockError>(());
+            let job = lock(client, Kind::Exclusive, "job");
+            job.call_once(UNIX_EPOCH + slot * SECOND, work).await.unwrap().is_some()
+        };
+        assert!(runs(&site.rival, 1).await);
+        let keys = if has_snapshot {
+            site.node.snapshot()
+        } else {
+            Keys::new()
+        };
+        assert!(runs(&site.holder, 2).await);
+        site.restart(keys, 3 * SECOND).await;
+        assert!(!runs(&site.rival, 2).await);
+    }
+}
+
+/// The rival has the lock, and has yet to read the record.
+#[tokio::test(start_paused = true)]
+async fn holder_reads_no_record_before_its_writer_is_back() {
+    let site = Site::new();
+    let runs = async |client| {
+        let work = async |_| Ok::<_, LockError>(());
+        let job = lock(client, Kind::Exclusive, "job");
+        job.call_once(UNIX_EPOCH + SECOND, work).await.unwrap().is_some()
+    };
+    assert!(runs(&site.holder).await);
+    let under_lock = async |_| {
+        let late_run = async {
+            sleep(100 * MILLI).await;
+            runs(&site.rival).await
+        };
+        let ((), has_run) = tokio::join!(biased; site.restart(Keys::new(), 3 * SECOND), late_run);
+        Ok::<_, LockError>(has_run)
+    };
+    assert!(!lock(&site.rival, Kind::Exclusive, "job").call(under_lock).await.unwrap());
+}
