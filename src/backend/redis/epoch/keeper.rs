@@ -2,11 +2,11 @@
 //!
 //! This file imports only `protocol` and the gate, because the simulation includes it by path.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::gate::{Access, Epoch, Gate, Pass, Question, Status, Step};
@@ -70,7 +70,9 @@ enum Begin {
 /// The gate of one connection, through all its sockets.
 #[derive(Default)]
 pub struct Keeper {
-    gate: watch::Sender<Gate>,
+    gate: RwLock<Gate>,
+    /// Wakes requests in the order in which they came. A `watch` channel would shuffle them.
+    changed: Notify,
     check_requested: Notify,
 }
 
@@ -78,13 +80,13 @@ impl Keeper {
     /// Returns the keeper for the cluster node that has replaced this one.
     pub fn successor(&self) -> Self {
         let successor = Self::default();
-        successor.gate.send_replace(self.gate().clone());
+        successor.update(|gate| *gate = self.gate().clone());
         successor.on_disconnected();
         successor
     }
 
-    pub fn gate(&self) -> watch::Ref<'_, Gate> {
-        self.gate.borrow()
+    pub fn gate(&self) -> RwLockReadGuard<'_, Gate> {
+        self.gate.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks the server about its epoch now, as after an announcement.
@@ -120,14 +122,13 @@ impl Keeper {
     /// Like [`try_admit`](Self::try_admit), and waits for a while. A request that has waited at a closed
     /// gate always fails, so that its caller measures the lease and the round trip from a new one.
     pub async fn admit(&self, access: Access, recoveries: u64) -> Result<Pass> {
-        let mut changes = self.gate.subscribe();
         let is_known = |gate: &Gate| gate.is_open() || gate.is_closed();
-        let _ = timeout(FIRST_REPLY_TIMEOUT, changes.wait_for(is_known)).await;
+        let _ = timeout(FIRST_REPLY_TIMEOUT, self.wait_for(is_known)).await;
         if let Some(pass) = self.try_admit(access, recoveries) {
             return Ok(pass);
         }
         let has_moved = |gate: &Gate| !gate.is_closed() || gate.pass(access).is_some();
-        let _ = timeout(CLOSED_TIMEOUT, changes.wait_for(has_moved)).await;
+        let _ = timeout(CLOSED_TIMEOUT, self.wait_for(has_moved)).await;
         Err(self.gate().error(Instant::now()))
     }
 
@@ -226,9 +227,20 @@ impl Keeper {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Gate) -> T) -> T {
-        let mut output = None;
-        self.gate.send_modify(|gate| output = Some(change(gate)));
-        output.expect("`send_modify` calls its argument")
+        let output = change(&mut self.gate.write().unwrap_or_else(PoisonError::into_inner));
+        self.changed.notify_waiters();
+        output
+    }
+
+    async fn wait_for(&self, condition: impl Fn(&Gate) -> bool) {
+        loop {
+            // Created before the check, so that no change is missed.
+            let changed = self.changed.notified();
+            if condition(&self.gate()) {
+                return;
+            }
+            changed.await;
+        }
     }
 }
 
