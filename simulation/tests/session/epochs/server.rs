@@ -71,6 +71,7 @@ impl Epochs {
     pub fn identity(&self) -> Identity {
         let is_hidden = self.hosting.is_hidden;
         Identity {
+            has_restarted: false,
             name: format!("server{}", if is_hidden { 0 } else { self.server_number() }),
             is_hidden,
             is_local: false,

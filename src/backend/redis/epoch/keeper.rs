@@ -94,7 +94,7 @@ impl Keeper {
     }
 
     pub async fn until_open(&self) {
-        let _ = self.gate.subscribe().wait_for(Gate::is_open).await;
+        self.wait_for(Gate::is_open).await;
     }
 
     /// Asks the server about its epoch now, as after an announcement.
