@@ -28,7 +28,7 @@ use super::renewal::apply_renewal;
 use super::retry::{RETRY_DELAY, retry_transient};
 use super::ticket::Ticket;
 use crate::protocol::timing::GATE;
-use crate::protocol::{BackendError, DataLoss, LossKind, Result};
+use crate::protocol::{Backend, BackendError, DataLoss, LossKind, Result};
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
