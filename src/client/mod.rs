@@ -18,18 +18,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 pub use config::Config;
 pub use connect::Connect;
 pub use faults::Faults;
 
 use crate::cache::Cache;
-use crate::engine::{LockTable, Session, bound_name, release_unused};
+use crate::engine::{LockTable, RETRY_DELAY, Session, bound_name, release_unused};
 use crate::error::LockError;
 use crate::jobs::Election;
 use crate::locks::{Detached, Fenced, Guard, Lock, RwLock, validate};
-use crate::protocol::{Kind, LockInfo, Operation, Request};
+use crate::protocol::{BackendError, Kind, LockInfo, Operation, Request};
 use crate::runtime::with_timers;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -212,9 +212,9 @@ impl Client {
 
     /// Checks that the backend executes lock requests, and returns the round-trip time.
     ///
-    /// This is meant for monitoring: it sends one request, does not retry, and returns within two
+    /// This is meant for monitoring: it does not retry a request that has failed, and returns within two
     /// seconds. On Redlock it needs a majority, and on Redis Cluster it reaches one shard.
-    /// It fails while Redis grants nothing, which lasts up to 4 s after a restart, a failover or a flush.
+    /// It can fail while Redis waits for its holders, which takes up to 4 s after a restart or a failover.
     ///
     /// Keep it out of readiness and liveness checks: during an outage, it fails in every process at once.
     ///
@@ -223,15 +223,20 @@ impl Client {
     /// As for [`inspect`](Self::inspect).
     pub async fn ping(&self) -> Result<Duration, LockError> {
         self.session().ensure_open()?;
-        let started = Instant::now();
-        with_timers(pin!(async {
-            timeout(PING_TIMEOUT, self.session().link.check_ready()).await
-        }))
-        .await
-        .map_err(|_| {
-            LockError::Unavailable(format!("no reply to a ping within {PING_TIMEOUT:?}"))
-        })??;
-        Ok(started.elapsed())
+        let mut failure =
+            BackendError::transient(format!("no reply to a ping within {PING_TIMEOUT:?}"));
+        let ping = async {
+            loop {
+                let sent_at = Instant::now();
+                match self.session().link.check_ready().await {
+                    Err(error) if error.is_recovering() => failure = error,
+                    result => return result.map(|()| sent_at.elapsed()),
+                }
+                sleep_until(sent_at + RETRY_DELAY).await;
+            }
+        };
+        let result = with_timers(pin!(async { timeout(PING_TIMEOUT, ping).await })).await;
+        Ok(result.unwrap_or(Err(failure))?)
     }
 
     /// Resumes a lock that [`Guard::detach`] left held, with the same fencing token. To release a

@@ -63,7 +63,7 @@ async fn deadlock_is_logged_under_an_acl_that_lists_names() -> TestResult {
     use tokio::sync::Barrier;
 
     let (server, _collecting) = (Server::start(), logs::collect());
-    let acl = "ACL SETUSER default resetkeys ~lockwright:{app* ~lockwright:{lockwright:probe:*";
+    let acl = "ACL SETUSER default resetkeys ~lockwright:{app* ~lockwright:{lockwright:*";
     server.connection().ok(&Vec::from_iter(acl.split(' ')));
     let both_hold = Arc::new(Barrier::new(2));
     for (outer, inner) in [("app-x", "app-y"), ("app-y", "app-x")] {

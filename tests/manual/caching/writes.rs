@@ -160,8 +160,8 @@ async fn redis_restarts(fleet: &mut Fleet<impl CachedRow>) -> Result<()> {
     fleet.servers.redis.restart();
     // The write keeps its lock, so the lookup queues behind it.
     let commit = async {
-        let mut admin = fleet.servers.redis.connection();
-        let is_queued = async || Ok(!admin.ok(&["KEYS", "*:queue"]).items().is_empty());
+        let queues = || fleet.servers.redis.connection().ok(&["KEYS", "*:queue"]);
+        let is_queued = async || Ok(!queues().items().is_empty());
         until("the lookup to wait", is_queued).await?;
         fleet.unblock().await?;
         finish("the write", write).await?

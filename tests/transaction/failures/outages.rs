@@ -37,7 +37,7 @@ async fn result_does_not_wait_for_redis() -> Result<()> {
     Ok(())
 }
 
-/// The failover loses the first holder's lock. A cache loads the old value, and a second holder starts.
+/// The first holder does not get its lock back. A cache loads the old value, and a second holder starts.
 async fn fail_over_during_the_work(route: Route) -> Result<()> {
     let (mut world, mut failover) = (World::new().await?, Failover::start(route).await);
     world.lock_on(&failover.url()).await?;
@@ -45,6 +45,7 @@ async fn fail_over_during_the_work(route: Route) -> Result<()> {
     let first = world.a.start_write(1).await;
     failover.finish();
     world.b = Host::new(Client::connect(promoted).await?, world.b.pool.clone());
+    failover.new_primary().lose_locks();
     assert_eq!(world.b.cached(0).await?, 0);
     let second = tokio::spawn(world.b.write(2));
     world.until_fence_is_awaited().await;
