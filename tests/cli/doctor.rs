@@ -47,7 +47,9 @@ async fn denied_key_is_not_taken_for_a_missing_linsert() -> Result {
         anyhow::Ok(outcome.stdout.contains("may not run LINSERT"))
     };
     // This admits the random name with which a client checks its connection.
-    assert!(!asks_for_linsert("resetkeys ~lockwright:{*-????????}*").await?);
+    assert!(
+        !asks_for_linsert("resetkeys ~lockwright:{*-????????}* ~lockwright:{lockwright:*").await?
+    );
     assert!(!asks_for_linsert("~lockwright:{lockwright-doctor*").await?);
     assert!(asks_for_linsert("-linsert").await?);
     Ok(())
