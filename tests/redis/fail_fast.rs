@@ -154,7 +154,7 @@ async fn primary_behind_sentinels_fails_fast() -> Result {
 async fn other_shards_are_unaffected() -> Result {
     let mut cluster = Cluster::start(3, 0).await;
     let client = patient_client(cluster.url()).await?;
-    client.inspect("*").await?; // waits for the connection to every shard
+    client.lock_all(["a", "b", "c"]).is_locked().await?; // waits for every shard
     let lock = |name| client.lock(name).fail_fast();
     let (both, held) = (
         client.lock_all(["{a}2", "{b}2"]).fail_fast().await?,
@@ -191,7 +191,7 @@ async fn failed_acquires_find_the_new_primary_of_a_shard() -> Result {
     let mut cluster = Cluster::start(2, 1).await;
     cluster.replicate(1, 2).await;
     let client = patient_client(cluster.url()).await?;
-    client.inspect("*").await?; // waits for the connection to every shard
+    client.lock_all(["a", "b", "c"]).is_locked().await?; // waits for every shard
     let lock = client.lock("a").fail_fast();
     lock.lock().await?.unlock().await?;
     cluster.nodes[1].kill();

@@ -17,7 +17,7 @@ pub async fn run(route: Route) -> anyhow::Result<()> {
     write_all("rows").await?;
 
     let reader = second_build::Client::connect(servers.promote().await).await?;
-    reader.inspect("*").await?; // connects to every shard
+    reader.lock_all(["a", "b", "c"]).is_locked().await?; // waits for every shard
     let values = reader.cache("rows", keys.len());
     for key in &keys {
         values.get(key, async { anyhow::Ok(1) }).await?;

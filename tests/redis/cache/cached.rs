@@ -189,7 +189,7 @@ async fn outage_is_read_through_without_caching() -> Result {
 async fn failed_shard_affects_only_its_own_keys() -> Result {
     let mut cluster = Cluster::start(3, 0).await;
     let client = connect(cluster.url() + "?lease=4s").await;
-    client.inspect("*").await?; // connects to every node
+    client.lock_all(["a", "b", "c"]).is_locked().await?; // waits for every shard
     let cache = client.cache("c", 100);
     let keys: Vec<_> = (0..60).map(|key| key.to_string()).collect();
     for key in &keys {

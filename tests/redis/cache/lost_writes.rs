@@ -83,7 +83,7 @@ async fn assert_only_lost_writes_are_repeated(route: Route) -> Result {
     wait_for_checkpoint(servers.old_primary()).await;
 
     let reader = connect(servers.promote().await).await;
-    reader.inspect("*").await?; // connects to every shard
+    reader.lock_all(["a", "b", "c"]).is_locked().await?; // waits for every shard
     let values = cache(&reader, "lost");
     for key in keys() {
         values.get(&key, async { anyhow::Ok(1) }).await?;

@@ -46,7 +46,8 @@ pub async fn run(router: &Router, config: &ServerConfig) -> Vec<Check> {
         checks.push(match gaps.into_iter().flatten().next() {
             Some(gap) => Check::Warning(format!("data loss: {gap}")),
             None => Check::Passed(
-                "data loss: holders keep their locks through a restart, an old snapshot or a flush"
+                "data loss: holders that stay reachable keep their locks through a restart, an old \
+                 snapshot or a flush"
                     .into(),
             ),
         });

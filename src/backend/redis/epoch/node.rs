@@ -85,10 +85,10 @@ impl Node<'_> {
         if !is_key_denied {
             return error;
         }
-        error.map_message(|message| {
+        error.map_message(|_| {
             format!(
                 "the user may not access the key that protects locks from a loss of data \
-                 (add the ACL rule ~{}:{{lockwright:*): {message}",
+                 (add the ACL rule ~{}:{{lockwright:*)",
                 self.epochs.keys.namespace()
             )
         })

@@ -42,7 +42,6 @@ async fn error_names_the_missing_permission() {
         ("+script|load", "'script"),
         ("+evalsha", "'evalsha'"),
         ("+hgetall", "run th"),
-        ("~NAMESPACE:*", "access"),
     ] {
         let url = restricted_url(&server, &REQUIRED_ACL.replacen(rule, "", 1));
         // The error for a subscription races with the next command.
@@ -53,6 +52,17 @@ async fn error_names_the_missing_permission() {
             assert!(message.contains(REQUIRED_ACL), "{rule}: {message}");
         }
     }
+    let with_keys = |keys| restricted_url(&server, &REQUIRED_ACL.replacen("~NAMESPACE:*", keys, 1));
+    let message = permanent_error(&with_keys("")).await;
+    assert!(
+        message.ends_with("(add the ACL rule ~lw:{lockwright:*)"),
+        "{message}"
+    );
+    let message = permanent_error(&with_keys("~NAMESPACE:{lockwright:*")).await;
+    assert!(
+        message.contains("access") && message.contains(REQUIRED_ACL),
+        "{message}"
+    );
 }
 
 #[test]

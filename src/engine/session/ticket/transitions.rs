@@ -163,7 +163,10 @@ impl Ticket {
     /// other grant has to be requested again, even one whose reply has yet to be applied.
     pub fn on_data_lost(&self) {
         self.update_silently(|state, now| state.not_held_at = state.not_held_at.max(Some(now)));
-        self.on_disconnected();
+        // The next grant of a waiter says whether it is contended.
+        if !self.is_waiting() {
+            self.on_disconnected();
+        }
         self.mark_unconfirmed();
     }
 
