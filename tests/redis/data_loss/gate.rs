@@ -6,7 +6,7 @@ use lockwright::{Client, LockError};
 use support::proxy::Proxy;
 use support::server::Server;
 use support::time::{eventually, with_timeout};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::deployment::{Deployment, epoch_field, wait_for_gate};
 use crate::harness::{command, connect};
@@ -25,9 +25,15 @@ async fn gate_delays_requests_and_fails_only_fail_fast_and_timeouts() -> Result 
     let client = connect(server.url()).await;
     let restarted_at = Instant::now();
     server.restart();
-    // The client writes this after it has reconnected.
-    eventually("the new epoch", || {
-        epoch_field(&server, "lockwright", "began").is_some()
+    // Until the client has the server's reply about the epoch, it knows only of the disconnect.
+    with_timeout("the closed gate", async {
+        loop {
+            let error = client.lock("b").fail_fast().await.expect_err("a closed gate");
+            if error.to_string().contains("may have lost data") {
+                break;
+            }
+            sleep(5 * MILLI).await;
+        }
     })
     .await;
 
