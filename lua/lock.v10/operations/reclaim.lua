@@ -51,7 +51,8 @@ if ARGV[1] == 'reclaim' then
       end
     end
     local fits = used <= tonumber(request.limit)
-    if stored > token then
+    -- The reclaim of another shared hold may have moved the range.
+    if stored > token + (request.permits == request.limit and 0 or TOKENS_PER_GRANT - 1) then
       -- A later range has begun, unless an upgrade or a multi-lock has only raised the token.
       return not next(holds) or has_survivor or not fits
     end
@@ -88,8 +89,9 @@ if ARGV[1] == 'reclaim' then
       end
     end
 
+    -- A shared hold that began under an exclusive one has the first token of its range, not the last.
     local is_exclusive = request.permits == request.limit
-    local range = format_int(math.max(stored, is_exclusive and token or token - TOKENS_PER_GRANT + 1))
+    local range = format_int(math.max(stored, (is_exclusive or is_outdated) and token or 0))
     allow_writes(lock)
     write_hold(lock, range, request, request.lease, own)
     if not own then

@@ -14,6 +14,8 @@ tests! {
     holder_after_the_deadline_stays_out,
     upgrade_is_restored_in_either_order,
     reader_is_restored_among_summarized_readers,
+    reader_follows_the_writer_of_a_restored_downgrade,
+    readers_survive_a_second_restart_from_one_snapshot,
     flush_stops_every_grant,
     closed_epoch_grants_no_permit_beside_a_restored_one,
     second_flush_stops_a_reclaim,
@@ -199,6 +201,32 @@ pub fn reader_is_restored_among_summarized_readers(mut site: Site) {
     assert_eq!(site.request("acquire", "c:1", EXCLUSIVE), "queued");
     site.release(&last);
     assert!(site.server.db.published.iter().any(|it| it.payload.starts_with("granted c:1")));
+}
+
+pub fn reader_follows_the_writer_of_a_restored_downgrade(mut site: Site) {
+    let write = site.hold("a:1", EXCLUSIVE);
+    let read = site.hold("a:2", &format!("{READ}a:1"));
+    site.release(&write);
+    site.restart(Keys::new());
+    assert_eq!(site.reclaim(&read), "granted");
+    site.open();
+    // The writer's client may have assigned any token of the range.
+    assert!(site.hold("b:1", READ).token >= write.token + 63);
+}
+
+pub fn readers_survive_a_second_restart_from_one_snapshot(mut site: Site) {
+    site.hold("a:1", READ);
+    let snapshot = site.snapshot();
+    let older = site.hold("b:1", READ);
+    site.restart(Keys::new());
+    site.reclaim(&older);
+    site.open();
+    let younger = site.hold("c:1", READ);
+    site.restart(snapshot);
+    assert_eq!(
+        [&younger, &older].map(|it| site.reclaim(it)),
+        ["granted"; 2]
+    );
 }
 
 /// The client has noticed nothing, and its argument says that the epoch is open.
