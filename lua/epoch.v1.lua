@@ -89,8 +89,10 @@ local function have_all_recovered()
   return missing <= 0
 end
 
--- Of several clients that ask for a replacement at once, one is enough.
-local is_replaced = began and begin == 'anew' and math.max(now - began, began - now) > FULL_WAIT / 8
+-- Of several clients that ask for a replacement at once, one is enough. But a snapshot can have a
+-- young epoch too, which shows if it is brief or the client has known it before.
+local is_replaced = began and begin == 'anew'
+  and (wait == 'brief' or earlier == began or math.max(now - began, began - now) > FULL_WAIT / 8)
   or begin == 'again' and began == earlier
 local has_clock_stepped_back = began and not is_open and now < began + 0
 if not began and begin == '' then

@@ -10,6 +10,7 @@ tests! {
     client_that_has_left_makes_up_for_no_other,
     returning_client_makes_a_brief_wait_full,
     replacement_is_begun_once,
+    young_epoch_of_a_snapshot_is_replaced,
     key_has_an_expiry_unless_it_is_pinned,
 }
 
@@ -112,6 +113,20 @@ pub fn replacement_is_begun_once(mut site: Site) {
     assert!(new.state == "closed" && new.began != old.began, "{new:?}");
     site.sleep(100);
     assert_eq!(site.begin("anew").began, new.began);
+}
+
+pub fn young_epoch_of_a_snapshot_is_replaced(mut site: Site) {
+    let brief = site.begin("brief");
+    site.sleep(300);
+    let full = site.begin("anew");
+    assert_ne!(full.began, brief.began);
+    site.sleep(300);
+    let returning = Question {
+        begin: "anew",
+        earlier: &full.began,
+        ..Question::default()
+    };
+    assert_ne!(site.ask(returning).began, full.began);
 }
 
 pub fn key_has_an_expiry_unless_it_is_pinned(mut site: Site) {
