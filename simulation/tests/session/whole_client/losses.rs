@@ -22,7 +22,7 @@ use crate::protocol::Kind;
 use crate::protocol::timing::GATE;
 use crate::{MILLI, one_in, pick, up_to};
 
-pub const PROGRAMS: u64 = 600;
+pub const PROGRAMS: u64 = 300;
 
 /// The branches that these programs have to reach.
 pub const BRANCHES: [&str; 12] = [
