@@ -146,7 +146,13 @@ pub(super) async fn reclaim(backend: &dyn Backend, session: &Arc<Session>, ticke
         let Some(mut claim) = ticket.claim() else {
             return Ok(());
         };
-        claim.request.owner = session.recovery.assigned_owner(&ticket).or(claim.request.owner);
+        if let Some(owner) = session.recovery.assigned_owner(&ticket) {
+            claim.request.owner = Some(owner);
+            // With a lower token than its lender's, a loan would pass for that hold's predecessor.
+            let holds = session.registry.filter(|it| it.request.lock == ticket.request.lock);
+            let tokens = holds.iter().filter_map(|it| Some(it.claim()?.token));
+            claim.token = tokens.fold(claim.token, i64::max);
+        }
         let sent_at = ticket.now();
         let reply = backend.reclaim(&claim).await?;
         apply_renewal(session, &ticket, reply, sent_at);
