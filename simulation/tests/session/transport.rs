@@ -65,7 +65,14 @@ impl Command {
 
     fn access(&self) -> Access {
         match self {
-            Self::Apply(Operation::Renew) | Self::Reclaim(_) => Access::Holder,
+            Self::Apply(
+                Operation::Renew
+                | Operation::Assign
+                | Operation::Keep
+                | Operation::PrepareDetach
+                | Operation::Detach,
+            )
+            | Self::Reclaim(_) => Access::Holder,
             Self::Apply(_) | Self::AcquireAll => Access::Rival,
         }
     }
