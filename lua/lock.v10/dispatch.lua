@@ -75,7 +75,7 @@ local function run_group(batch, start, first, last)
       batch.locks[key] = lock
       local reply = is_batch and run_isolated(operation, lock, request) or operation(lock, request)
       if pins and (reply == 'done' or reply == 'gone') then
-        unpin_if_free(key, ARGV[start + 2])
+        unpin_if_free(key, ARGV[start + 2], reply)
       end
       -- Only `reclaim` can tell a hold that has ended from one that a closed epoch has lost.
       batch.replies[index] = reply == 'gone' and operation ~= reclaim and is_closed(batch) and 'closed' or reply

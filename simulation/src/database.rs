@@ -204,6 +204,7 @@ impl Entry {
                 self.expires_at_ms = Some(now_ms + ttl.parse::<i64>().expect("an integer TTL"));
                 Reply::Integer((!self.is_empty()).into())
             }
+            ["HLEN", _] => Reply::Integer(field_count as i64),
             ["PERSIST", _] => Reply::Integer(self.expires_at_ms.take().is_some().into()),
             ["PTTL", _] if self.is_empty() => Reply::Integer(-2),
             ["PTTL", _] => Reply::Integer(self.expires_at_ms.map_or(-1, |expiry| expiry - now_ms)),

@@ -101,7 +101,7 @@ if is_batch or not is_release then
           call('HDEL', key, 'absent:0') -- see allow_writes
           batch.has_written = true
         end
-        if pins and is_free and not is_new then
+        if pins and is_free and not is_new and type(redis.pcall('PERSIST', key)) ~= 'number' then
           call('HDEL', key, 'token') -- the key goes, and its expiry with it
         end
         call('HSET', key, 'token', stored_token, ticket, hold)

@@ -96,7 +96,7 @@ if is_batch or is_release then
           replies[index] = release_only_hold(batch, start, index, ticket, has_waiters)
         end
         if pins and replies[index] and not has_waiters then
-          unpin_if_free(key, ARGV[start + 2])
+          unpin_if_free(key, ARGV[start + 2], replies[index])
         end
       end
     end

@@ -23,8 +23,13 @@ if pins then
     end
   end
 
-  -- The hash of many readers is not read, so the sweep has to find it once they have left.
-  function unpin_if_free(key, terms)
+  -- `reply` is that of a release. Only `done` shows that the hash is a lock's.
+  function unpin_if_free(key, terms, reply)
+    local length = reply == 'done' and redis.pcall('HLEN', key)
+    if type(length) == 'number' then
+      return length == 1 and redis.call('PEXPIRE', key, '60000') -- HASH_TTL
+    end
+    -- The hash of many readers is not read, so the sweep has to find it once they have left.
     if terms:find('^1 ') and redis.pcall('HMGET', key, 'readers:0')[1] then
       return
     end

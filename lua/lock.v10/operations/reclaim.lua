@@ -35,15 +35,30 @@ if ARGV[1] == 'reclaim' then
     return stored, holds
   end
 
-  local function is_rival(hold, request)
+  -- A lender's client adds a second hold, the loan, through which an owner in another client re-enters.
+  -- That owner and the lender share the lock, whichever of them has the higher token.
+  local function is_linked_by_loan(hold, request, holds)
+    local client, own_client = hold.ticket:match('^[^:]*'), request.ticket:match('^[^:]*')
+    for ticket, loan in pairs(hold.permits == hold.limit and holds or {}) do
+      local lender = ticket:match('^[^:]*')
+      local lends_to_us = lender == client and loan.owner == request.owner
+      if loan.owner ~= '' and (lends_to_us or lender == own_client and loan.owner == hold.owner) then
+        return true
+      end
+    end
+    return false
+  end
+
+  local function is_rival(hold, request, holds)
     return owner_of(hold) ~= owner_of(request) and hold.ticket ~= kept_ticket(request.ticket)
+      and not is_linked_by_loan(hold, request, holds)
   end
 
   -- Returns whether a hash that lacks the hold, but knows of its token range, shows that it has ended.
   local function has_ended(request, token, stored, holds)
     local used, has_survivor, has_younger_survivor = tonumber(request.permits), false, false
     for _, hold in pairs(holds) do
-      if is_rival(hold, request) then
+      if is_rival(hold, request, holds) then
         local has_survived = not hold.since:find('^0')
         used = used + hold.permits
         has_survivor = has_survivor or has_survived
@@ -64,7 +79,7 @@ if ARGV[1] == 'reclaim' then
   local function remove_predecessors(lock, request, holds)
     for ticket, hold in pairs(holds) do
       local conflicts = request.permits == request.limit or hold.permits == hold.limit
-      if conflicts and ticket ~= PAUSE_TICKET and is_rival(hold, request) then
+      if conflicts and ticket ~= PAUSE_TICKET and is_rival(hold, request, holds) then
         redis.call('HDEL', lock.key, ticket)
         publish(lock.key, ticket, 'gone ' .. ticket)
       end

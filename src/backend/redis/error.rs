@@ -9,7 +9,7 @@ use crate::protocol::{BackendError, Cause, MigrationTarget};
 /// The minimal ACL rules for a client.
 pub const REQUIRED_ACL: &str = "resetchannels ~NAMESPACE:* &NAMESPACE:wake:* +info +select \
     +cluster|slots +subscribe +script|load +evalsha +time +exists +persist +pexpire +pttl +hdel +hgetall \
-    +hmget +hset +lindex +linsert +lpop +lpos +lrange +lrem +rpush +publish +pubsub|numsub +scan";
+    +hlen +hmget +hset +lindex +linsert +lpop +lpos +lrange +lrem +rpush +publish +pubsub|numsub +scan";
 
 pub const UNSUPPORTED_VERSION: &str = "the server is older than Redis 6.0.6 or does not support RESP3 (upgrade it, or enable HELLO 3)";
 

@@ -158,15 +158,20 @@ async fn host_fails<S: CachedRow>(fleet: &mut Fleet<S>, fail: fn(&Network)) -> R
 async fn redis_restarts(fleet: &mut Fleet<impl CachedRow>) -> Result<()> {
     let write = fleet.block(AT_COMMIT, fleet.victim.write()).await?;
     fleet.servers.redis.restart();
-    // The write keeps its lock, so the lookup queues behind it.
+    // The write keeps its lock, so the lookup either waits for it or reads through without caching.
     let commit = async {
-        let queues = || fleet.servers.redis.connection().ok(&["KEYS", "*:queue"]);
-        let is_queued = async || Ok(!queues().items().is_empty());
-        until("the lookup to wait", is_queued).await?;
+        fleet
+            .survivor
+            .client
+            .lock("until the server grants again")
+            .await?
+            .unlock()
+            .await?;
         fleet.unblock().await?;
         finish("the write", write).await?
     };
-    assert_eq!(tokio::try_join!(fleet.survivor.price(), commit)?.0, 120);
+    tokio::try_join!(fleet.survivor.price(), commit)?;
+    assert_eq!(fleet.survivor.price().await?, 120);
     Ok(())
 }
 

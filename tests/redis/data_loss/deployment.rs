@@ -14,7 +14,7 @@ pub const VOLATILE_LRU: [&str; 4] = ["--maxmemory", "8mb", "--maxmemory-policy",
 
 /// The rules of `docs/backends/redis.md`.
 const MINIMUM_ACL: &str = "resetchannels ~lockwright:* &lockwright:wake:* +info +select \
-    +cluster|slots +subscribe +script|load +evalsha +time +exists +pexpire +persist +pttl +hdel \
+    +cluster|slots +subscribe +script|load +evalsha +time +exists +pexpire +persist +hlen +pttl +hdel \
     +hgetall +hmget +hset +lindex +linsert +lpop +lpos +lrange +lrem +rpush +publish \
     +pubsub|numsub +scan";
 

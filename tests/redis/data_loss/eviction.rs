@@ -28,7 +28,7 @@ fn overfill(server: &Server) {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn held_keys_survive_memory_pressure_and_expire_once_released() -> Result {
-    for without in [&[][..], &["+persist"]] {
+    for without in [&[][..], &["+persist", "+hlen"]] {
         let deployment = Deployment::restricted(without);
         let (server, names) = (
             &deployment.servers[0],

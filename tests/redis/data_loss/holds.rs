@@ -221,7 +221,7 @@ async fn holds_survive_with_the_minimum_acl() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn holds_survive_if_persist_is_denied() -> Result {
-    assert_holds_survive_every_fault(|| Deployment::restricted(&["+persist"])).await
+    assert_holds_survive_every_fault(|| Deployment::restricted(&["+persist", "+hlen"])).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

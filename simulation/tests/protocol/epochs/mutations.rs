@@ -57,7 +57,7 @@ mutations! {
         pinning::hash_has_no_expiry_exactly_while_it_is_held;
     expiry_is_not_removed: lock, "if redis.call('PTTL', key) < 0 or" => "if true or",
         pinning::renewal_and_handoff_pin_the_hash_of_an_unpinned_holder;
-    release_does_not_unpin: lock, "if #hash == 2 and" => "if false and",
+    release_does_not_unpin: lock, "return length == 1 and" => "return false and",
         pinning::hash_has_no_expiry_exactly_while_it_is_held;
     sweep_expires_a_live_hold: sweep, " or expiry + 0 > now_ms" => "",
         pinning::sweep_expires_a_hash_once_its_holds_have_ended;

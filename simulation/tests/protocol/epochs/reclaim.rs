@@ -13,6 +13,7 @@ tests! {
     forced_permit_stays_out_of_a_full_semaphore,
     holder_after_the_deadline_stays_out,
     upgrade_is_restored_in_either_order,
+    lender_is_restored_beside_a_borrower_with_a_higher_token,
     reader_is_restored_among_summarized_readers,
     reader_follows_the_writer_of_a_restored_downgrade,
     readers_survive_a_second_restart_from_one_snapshot,
@@ -114,6 +115,30 @@ pub fn holder_replaces_its_predecessors_in_a_snapshot(mut site: Site) {
     assert_eq!(site.holders(), ["c:1"]);
     assert!(!site.server.db.keys.contains_key(QUEUE_KEY));
     assert_eq!(site.reclaim(&readers[0]), "gone");
+}
+
+/// The loan `a:2` always precedes its lender `a:1`.
+pub fn lender_is_restored_beside_a_borrower_with_a_higher_token(mut site: Site) {
+    let lender = site.hold("a:1", EXCLUSIVE);
+    let owned = |ticket: &str, token| Hold {
+        ticket: ticket.to_owned(),
+        terms: format!("{EXCLUSIVE}order"),
+        token,
+        since: lender.since,
+    };
+    let (loan, borrower) = (
+        owned("a:2", lender.token),
+        owned("b:1", lender.token + 1000),
+    );
+    for order in [
+        [&loan, &lender, &borrower],
+        [&loan, &borrower, &lender],
+        [&borrower, &loan, &lender],
+    ] {
+        site.restart(Keys::new());
+        assert_eq!(order.map(|hold| site.reclaim(hold)), ["granted"; 3]);
+        assert_eq!(site.holders(), ["a:1", "a:2", "b:1"]);
+    }
 }
 
 /// The semaphore is never free, so all of these holds have the same token.

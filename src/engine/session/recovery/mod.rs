@@ -113,8 +113,14 @@ pub(super) fn start(session: &Arc<Session>, loss: DataLoss) {
         defer(session, &lapsed);
     }
     tickets.retain(|it| it.is_in_use() && !it.is_idle_entry());
-    // A lost lock costs more than a lost cache.
-    tickets.sort_by_key(|it| it.is_for_cache());
+    // A lost lock costs more than a lost cache. A loan comes first, because it shows the server that its
+    // lender shares the lock with that owner.
+    tickets.sort_by_cached_key(|it| {
+        (
+            it.is_for_cache(),
+            session.recovery.assigned_owner(it).is_none(),
+        )
+    });
 
     let records = session.recovery.records.lock_unpoisoned().names(is_affected);
     session.tasks.spawn(restore(session.clone(), tickets, records, loss));
