@@ -86,7 +86,7 @@ mod redis {
         proxy.refuse(true);
         proxy.disconnect();
         let mut admin = Connection::to(server.port());
-        let mut channels = || admin.ok(&["PUBSUB", "CHANNELS", "*wake:*"]).items().len();
+        let mut channels = || admin.ok(&["PUBSUB", "CHANNELS", "*wake:*-*"]).items().len();
         eventually("the connections to close", || channels() == 1).await;
 
         guard.unlock().await?;

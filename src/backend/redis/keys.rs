@@ -1,6 +1,9 @@
 //! Key and channel names. They are part of the stored format, and must not change.
 
+use std::ops::RangeInclusive;
+
 use crate::protocol::{Request, Strings};
+use crate::url::Address;
 
 const CLUSTER_SLOTS: u16 = 16384;
 const EPOCH_TAG: &str = "lockwright:epoch:";
@@ -120,6 +123,13 @@ impl Keys {
 /// Escapes every special character of a `SCAN` pattern except `*`.
 pub fn escape_glob(pattern: &str) -> String {
     pattern.replace('\\', r"\\").replace('?', r"\?").replace('[', r"\[")
+}
+
+/// One entry of a `CLUSTER SLOTS` reply.
+#[derive(Clone)]
+pub struct Assignment {
+    pub slots: RangeInclusive<u16>,
+    pub primary: Address,
 }
 
 /// Returns the cluster slot of a key.

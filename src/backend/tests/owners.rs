@@ -1,6 +1,7 @@
 //! Exclusive re-entry, `Assign`, `Detach`, `Resize` and delayed requests, on every backend that
 //! supports them. The SQL backends run with no more than the documented privileges.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use support::time::with_timeout;
@@ -10,7 +11,7 @@ use crate::protocol::Operation::{
     self, Acquire, Assign, Detach, Keep, PrepareDetach, PrepareResize, ReadSize, Reenter, Release,
     Renew, Resize, Transfer, TryAcquire,
 };
-use crate::protocol::{BackendError, BackendHandle, Feature, Kind, Reply, Request};
+use crate::protocol::{Backend, BackendError, BackendHandle, Feature, Kind, Reply, Request};
 use crate::url::Url;
 
 const CLIENTS: [&str; 2] = ["a-000000000000000a", "b-000000000000000b"];
@@ -30,21 +31,27 @@ fn request(lock: &str, client: usize, kind: Kind, owner: Option<&str>) -> Reques
 }
 
 struct Clients {
-    handles: [BackendHandle; 2],
+    backends: [Arc<dyn Backend>; 2],
     is_redlock: bool,
 }
 
 impl Clients {
     fn open(url: &str) -> Self {
-        let handles = CLIENTS.map(|id| {
+        let backends = CLIENTS.map(|id| {
             let url = Url::parse(url).unwrap();
             let options = BackendOptions::for_test(&url, id);
             let kind = BackendKind::from_scheme(&url.scheme).unwrap();
-            kind.open(url, &options).unwrap()
+            let BackendHandle {
+                backend,
+                mut events,
+            } = kind.open(url, &options).unwrap();
+            // Redis admits no request while a report of lost data is unread.
+            tokio::spawn(async move { while events.recv().await.is_some() {} });
+            backend
         });
         let is_redlock = url.starts_with("redlock:");
         Self {
-            handles,
+            backends,
             is_redlock,
         }
     }
@@ -54,10 +61,10 @@ impl Clients {
         operation: Operation,
         request: &Request,
     ) -> Result<Reply, BackendError> {
-        let client = &self.handles[usize::from(request.ticket.starts_with(CLIENTS[1]))];
+        let backend = &self.backends[usize::from(request.ticket.starts_with(CLIENTS[1]))];
         let attempts = async {
             loop {
-                match client.backend.call(operation, request).await {
+                match backend.call(operation, request).await {
                     Err(BackendError::Transient(_)) => {
                         tokio::time::sleep(Duration::from_millis(10)).await
                     }
@@ -136,7 +143,7 @@ impl Clients {
     }
 
     fn supports(&self, feature: Feature) -> bool {
-        self.handles[0].backend.capabilities().supports(feature)
+        self.backends[0].capabilities().supports(feature)
     }
 }
 

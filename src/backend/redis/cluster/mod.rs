@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::config::ServerConfig;
 use super::connection::{Connection, ConnectionEvent, Listener, not_connected};
 use super::error::SLOT_NOT_SERVED;
-use super::keys::hash_slot;
+use super::keys::{Assignment, hash_slot};
 use super::scripts::{Route, ScriptCall};
 use crate::protocol::{BackendError, Cause, LostWrites, Result, Strings};
 use crate::runtime;
@@ -37,13 +37,6 @@ const MAX_REDIRECTED_READS: usize = 8;
 type Nodes = BTreeMap<Address, Arc<Connection>>;
 /// The primary of each slot range, keyed by the range's last slot.
 type SlotRanges = BTreeMap<u16, Address>;
-
-/// One entry of a `CLUSTER SLOTS` reply.
-#[derive(Clone)]
-pub struct Assignment {
-    pub slots: RangeInclusive<u16>,
-    pub primary: Address,
-}
 
 pub struct Cluster {
     config: Box<ServerConfig>,

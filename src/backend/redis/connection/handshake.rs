@@ -10,6 +10,7 @@ use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::Subscription;
 use crate::backend::redis::error::{UNSUPPORTED_VERSION, is_closed_connection};
 use crate::backend::redis::eviction::{INFO_MEMORY, Policy};
+use crate::backend::redis::info::info_field;
 use crate::backend::redis::lineage::{INFO_REPLICATION, Replication};
 use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::scripts::{self, Script};
@@ -235,8 +236,4 @@ fn check_uptime(info: &str, min_uptime: Duration) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-pub fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }

@@ -7,6 +7,8 @@
 //! | [`supervisor`], [`health`] | Connect, check the server's health, and reconnect |
 //! | [`handshake`] | Checks that a server can store locks, and has the scripts |
 //! | [`upkeep`] | Follows the server's epoch and eviction policy |
+//! | [`node`], [`identity`] | Connect the epoch's keeper to a socket, and tell a server from its predecessors |
+//! | [`sweep`] | Gives an expiry to the pinned keys of crashed holders |
 //! | [`redial`] | Gets a holder back to a new server in time |
 //! | [`reauthenticate`] | Replaces the credentials before they expire |
 //! | [`cluster_state`] | Asks a node whether the cluster is down |
@@ -14,9 +16,12 @@
 mod cluster_state;
 mod handshake;
 mod health;
+mod identity;
+mod node;
 mod reauthenticate;
 mod redial;
 mod supervisor;
+mod sweep;
 mod upkeep;
 
 use std::collections::BTreeSet;
@@ -32,7 +37,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use self::handshake::Loading;
-pub use self::handshake::info_field;
 use self::redial::Redial;
 use self::supervisor::Supervisor;
 use super::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
@@ -278,10 +282,18 @@ impl Connection {
     }
 
     async fn admit(&self, keeper: &Keeper, access: Access, recoveries: u64) -> Result<Pass> {
+        let raw = self.state.borrow().clone()?.raw.clone();
+        // The question about the epoch has as long as any request, which depends on the server's distance.
+        let admission = async {
+            match raw.while_responsive(pin!(keeper.until_answered())).await {
+                Some(()) => keeper.admit(access, recoveries).await,
+                None => Err(BackendError::transient("request timed out")),
+            }
+        };
         let mut state = self.state.clone();
         let admitted = tokio::select! {
             biased;
-            admitted = keeper.admit(access, recoveries) => admitted,
+            admitted = admission => admitted,
             () = state.wait_for(Result::is_err).map(drop) => Err(not_connected()),
         };
         self.close_signal.ensure_open()?;

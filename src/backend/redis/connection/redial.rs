@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
 
+use super::identity::is_this_machine;
 use crate::backend::redis::config::ServerConfig;
 use crate::backend::redis::driver::Subscription;
-use crate::backend::redis::epoch::identity::is_this_machine;
 use crate::backend::redis::raw::RawConnection;
 use crate::protocol::timing::{DEFAULT_LEASE, MAX_HEALTH_CHECK_INTERVAL};
 use crate::protocol::{BackendError, Result};

@@ -1,8 +1,9 @@
 //! The checks of `lockwright doctor` on what a full, restarted or flushed server does to locks.
 
 use crate::backend::redis::config::ServerConfig;
-use crate::backend::redis::connection::{Connection, info_field};
+use crate::backend::redis::connection::Connection;
 use crate::backend::redis::eviction::Policy;
+use crate::backend::redis::info::info_field;
 use crate::backend::redis::router::Router;
 use crate::protocol::Check;
 use crate::runtime::join_all;

@@ -236,6 +236,10 @@ impl Gate {
         matches!(self.phase, Phase::Closed { .. })
     }
 
+    pub fn has_failure(&self) -> bool {
+        self.failure.is_some()
+    }
+
     pub fn is_unguarded(&self) -> bool {
         self.is_unguarded
     }

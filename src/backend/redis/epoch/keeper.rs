@@ -93,6 +93,12 @@ impl Keeper {
         self.gate.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Completes once the first question on this socket has a reply or an error.
+    pub async fn until_answered(&self) {
+        self.wait_for(|gate| gate.is_open() || gate.is_closed() || gate.has_failure())
+            .await;
+    }
+
     pub async fn until_open(&self) {
         self.wait_for(Gate::is_open).await;
     }

@@ -28,20 +28,16 @@
 //! |---|---|
 //! | [`gate`] | Decides which requests may pass. It does no I/O |
 //! | [`keeper`] | Asks the server about its epoch, and makes requests wait |
-//! | [`node`] | Connects the keeper to a socket, and chooses the key on a cluster |
-//! | [`identity`] | Tells a server from its predecessors |
 //!
-//! `lua/epoch.v1.lua` has the server's rules, and `engine::session::recovery` reclaims the holds.
+//! `connection::node` connects the keeper to a socket, `lua/epoch.v1.lua` has the server's rules, and
+//! `engine::session::recovery` reclaims the holds.
 
 pub mod gate;
-pub mod identity;
 pub mod keeper;
-pub mod node;
 
 use tokio::sync::watch;
 
-use super::cluster::Assignment;
-use super::keys::Keys;
+use super::keys::{Assignment, Keys};
 
 /// What the connections of one client share.
 pub struct Epochs {

@@ -3,22 +3,19 @@
 //! | `maxmemory-policy` | The client |
 //! |---|---|
 //! | `noeviction`, or any without a memory limit | Needs nothing |
-//! | `volatile-*`, or hidden | *Pins* the hashes of its locks: they have no expiry while they are held. The [`sweep`] finds those that no release has emptied |
+//! | `volatile-*`, or hidden | *Pins* the hashes of its locks: they have no expiry while they are held. `connection::sweep` finds those that no release has emptied |
 //! | Any other | Is refused at first. If the policy changes later, it logs an error, and treats every grant as contended, so that no cache or idle lock relies on one |
 //!
 //! Redlock and the Redisson format pin nothing, and warn instead.
 
-pub mod sweep;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
-use super::config::ServerConfig;
-use super::connection::info_field;
+use super::info::info_field;
 use crate::backend::options::BackendOptions;
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, Result};
-use crate::url::Url;
+use crate::url::{Address, Url};
 
 pub const INFO_MEMORY: &[&str] = &["INFO", "memory"];
 
@@ -54,6 +51,14 @@ pub struct Eviction {
     pins_keys: AtomicBool,
     /// How many of the connected servers can evict any key, although that is not allowed.
     exposed_servers: AtomicUsize,
+}
+
+/// What a client does where keys with an expiry can be evicted.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Protection {
+    Pin,
+    Warn,
+    AlreadyWarned,
 }
 
 /// The policy of one connected server.
@@ -110,17 +115,16 @@ impl PolicyWatch {
         Self { eviction, policy }
     }
 
-    /// Returns whether the policy has changed. `is_news` is whether a warning is due.
-    pub fn update(&mut self, policy: Policy, config: &ServerConfig, is_news: bool) -> bool {
+    /// Returns whether the policy has changed.
+    pub fn update(&mut self, policy: Policy, server: &Address, protection: Protection) -> bool {
         if policy == self.policy {
             return false;
         }
-        let server = &config.address;
         match &policy {
-            Policy::KeysWithExpiry(_) | Policy::Hidden if config.epochs.is_some() => {
+            Policy::KeysWithExpiry(_) | Policy::Hidden if protection == Protection::Pin => {
                 self.eviction.pins_keys.store(true, Relaxed);
             }
-            Policy::KeysWithExpiry(name) if is_news => tracing::warn!(
+            Policy::KeysWithExpiry(name) if protection == Protection::Warn => tracing::warn!(
                 "the server can evict held locks when it runs out of memory: \
                  maxmemory-policy is {name} (set it to noeviction)"
             ),

@@ -1,4 +1,4 @@
-//! A socket as the [keeper](super::keeper) sees it.
+//! A socket as the [keeper](crate::backend::redis::epoch::keeper) sees it.
 //!
 //! Each node of a cluster needs a key in one of its own slots. Clients agree on it by taking the one that
 //! was last announced, or else the first of a numbered series. If they disagree, each still waits for
@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::Epochs;
-use super::keeper::{Answer, Identity, Notice, Server};
+use super::{ConnectionEvent, Listener};
 use crate::backend::redis::config::{Discovery, ServerConfig};
-use crate::backend::redis::connection::{ConnectionEvent, Listener};
+use crate::backend::redis::epoch::Epochs;
+use crate::backend::redis::epoch::keeper::{Answer, Identity, Notice, Server};
 use crate::backend::redis::keys::hash_slot;
 use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::scripts::{EPOCH, ScriptCall};

@@ -1,6 +1,6 @@
 //! What a client can see of a server's identity.
 
-use super::keeper::Identity;
+use crate::backend::redis::epoch::keeper::Identity;
 use crate::backend::redis::lineage::Replication;
 use crate::backend::redis::scripts::sha1;
 use crate::url::Address;
