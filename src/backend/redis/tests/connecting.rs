@@ -100,7 +100,7 @@ fn imitate_redis_6_0(mut stream: TcpStream) {
             let reply = if command.contains("HELLO") {
                 "%1\r\n+version\r\n+6.0.5\r\n"
             } else if command.contains("SUBSCRIBE") {
-                ">3\r\n+subscribe\r\n+lw:wake:a\r\n:1\r\n"
+                ">3\r\n+subscribe\r\n+lw:wake:a\r\n:1\r\n>3\r\n+subscribe\r\n+lw:wake:all:0\r\n:2\r\n"
             } else {
                 "+OK\r\n"
             };
