@@ -162,7 +162,8 @@ impl Fleet {
             runner.link.disconnect();
         }
         let mut admin = self.server.connection();
-        let is_operator_alone = || admin.ok(&["PUBSUB", "CHANNELS", "*:wake:*-*"]).items().len() == 1;
+        let is_operator_alone =
+            || admin.ok(&["PUBSUB", "CHANNELS", "*:wake:*-*"]).items().len() == 1;
         eventually("the disconnects", is_operator_alone).await;
         Ok(())
     }
