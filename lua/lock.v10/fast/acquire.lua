@@ -39,9 +39,9 @@ if is_batch or not is_release then
   end
 
   -- Returns whether nobody waits, and the hash has only live reads of other tickets: six at most, so
-  -- that one more needs no summary.
+  -- that one more needs no summary. Their token must be of this epoch: see `grant`.
   local function has_few_readers(queue_key, hash, ticket, now_us)
-    if hash[15] then
+    if hash[15] or hash[2] < epoch:sub(4, 19) then
       return false
     end
     for i = 3, #hash, 2 do

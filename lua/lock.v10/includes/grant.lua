@@ -31,10 +31,14 @@ end
 -- The first holder of a free lock starts a token range, and so does an upgrade. An exclusive holder
 -- gets the first token of the range, also on re-entry. Shared holders all get the last one, which is
 -- not below any token that a preceding exclusive holder has assigned locally.
+--
+-- A request that joins the shared holds of an earlier epoch starts a range too. A snapshot may have
+-- brought them back, and lost the writers that followed.
 local function grant(lock, request, lease, token_floor)
   local state = lock.state
   local wants_exclusive = request.permits == request.limit
-  if state.used_permits == 0 or (wants_exclusive and state.used_permits < tonumber(request.limit)) then
+  local is_upgrade = wants_exclusive and state.used_permits < tonumber(request.limit)
+  if state.used_permits == 0 or is_upgrade or (state.exclusive_count == 0 and state.token < epoch:sub(4, 19)) then
     local min_start = min_token(lock.now_us, token_floor) - (wants_exclusive and 0 or TOKENS_PER_GRANT - 1)
     state.token = format_int(math.max(state.token + TOKENS_PER_GRANT, min_start))
   end

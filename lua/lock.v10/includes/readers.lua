@@ -91,7 +91,7 @@ local function join_readers(lock, request)
   if summary.own then
     allow_writes(lock)
     write_hold(lock, summary.token, request, request.lease, summary.own)
-  elseif not head and may_rejoin(request) then
+  elseif not head and (may_rejoin(request) or summary.token < epoch:sub(4, 19)) then
     return nil
   elseif not head then
     add_summarized(lock, summary, request, request.lease)

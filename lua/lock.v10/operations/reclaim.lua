@@ -56,20 +56,19 @@ if ARGV[1] == 'reclaim' then
 
   -- Returns whether a hash that lacks the hold, but knows of its token range, shows that it has ended.
   local function has_ended(request, token, stored, holds)
-    local used, has_survivor, has_younger_survivor = tonumber(request.permits), false, false
+    local used, has_younger_survivor = tonumber(request.permits), false
     for _, hold in pairs(holds) do
       if is_rival(hold, request, holds) then
         local has_survived = not hold.since:find('^0')
         used = used + hold.permits
-        has_survivor = has_survivor or has_survived
         has_younger_survivor = has_younger_survivor or has_survived and hold.since + 0 > request.since + 0
       end
     end
     local fits = used <= tonumber(request.limit)
     -- The reclaim of another shared hold may have moved the range.
     if stored > token + (request.permits == request.limit and 0 or TOKENS_PER_GRANT - 1) then
-      -- A later range has begun, unless an upgrade or a multi-lock has only raised the token.
-      return not next(holds) or has_survivor or not fits
+      -- A later range has begun, unless the token has only been raised beside older holds.
+      return not next(holds) or has_younger_survivor or not fits
     end
     -- A semaphore can be full of holds that were released after the snapshot.
     return not next(holds) or has_younger_survivor and not fits

@@ -35,6 +35,14 @@ mutations! {
         reclaim::holder_after_the_deadline_stays_out;
     reclaim_restores_an_ended_hold: lock, "and has_ended(request, token, stored, holds) then" => "and false then",
         reclaim::forced_holder_stays_out;
+    reclaim_ignores_a_later_range: lock, "or has_younger_survivor or" => "or",
+        reclaim::forced_reader_stays_out_after_a_writer;
+    grant_joins_a_range_of_an_earlier_epoch: lock, "state.token < epoch:sub(4, 19)" => "false",
+        reclaim::token_rises_beside_the_shared_holds_of_a_snapshot;
+    fast_read_joins_a_range_of_an_earlier_epoch: lock, " or hash[2] < epoch:sub(4, 19)" => "",
+        reclaim::token_rises_beside_the_shared_holds_of_a_snapshot;
+    summarized_read_joins_a_range_of_an_earlier_epoch: lock, " or summary.token < epoch:sub(4, 19)" => "",
+        reclaim::token_rises_beside_the_shared_holds_of_a_snapshot;
     reclaim_counts_no_permits: lock, "has_younger_survivor and not fits" => "false",
         reclaim::forced_permit_stays_out_of_a_full_semaphore;
     reclaim_counts_stale_permits: lock, "has_younger_survivor and not fits" => "not fits",

@@ -17,6 +17,8 @@ tests! {
     reader_is_restored_among_summarized_readers,
     reader_follows_the_writer_of_a_restored_downgrade,
     readers_survive_a_second_restart_from_one_snapshot,
+    token_rises_beside_the_shared_holds_of_a_snapshot,
+    forced_reader_stays_out_after_a_writer,
     flush_stops_every_grant,
     closed_epoch_grants_no_permit_beside_a_restored_one,
     second_flush_stops_a_reclaim,
@@ -252,6 +254,35 @@ pub fn readers_survive_a_second_restart_from_one_snapshot(mut site: Site) {
         [&younger, &older].map(|it| site.reclaim(it)),
         ["granted"; 2]
     );
+}
+
+/// One reader takes the fast path, twelve have a summary, and a permit takes the general rules.
+pub fn token_rises_beside_the_shared_holds_of_a_snapshot(mut site: Site) {
+    for (terms, count) in [(READ, 1), (READ, 12), (PERMIT, 1)] {
+        site.restart(Keys::new());
+        site.open();
+        let stale = Vec::from_iter((0..count).map(|n| site.hold(&format!("a:{n}"), terms)));
+        let snapshot = site.snapshot();
+        stale.iter().for_each(|hold| site.release(hold));
+        let writer = site.hold("b:1", EXCLUSIVE);
+        site.release(&writer);
+        site.restart(snapshot);
+        site.open();
+        let first = site.hold("c:1", terms);
+        assert!(first.token > writer.token, "{count} x {terms}");
+        site.release(&stale[0]);
+        assert_eq!(site.hold("d:1", terms).token, first.token);
+    }
+}
+
+pub fn forced_reader_stays_out_after_a_writer(mut site: Site) {
+    let forced = site.hold("a:1", READ);
+    site.request("end", "a:1", "");
+    let writer = site.hold("b:1", EXCLUSIVE);
+    site.release(&writer);
+    site.hold("c:1", READ);
+    site.restart(site.snapshot());
+    assert_eq!(site.reclaim(&forced), "gone");
 }
 
 /// The client has noticed nothing, and its argument says that the epoch is open.
