@@ -248,10 +248,10 @@ impl Connect {
 
     /// Sets how many Redis replicas must acknowledge a grant or a fenced write. The default is 0.
     ///
-    /// A lock then survives a failover to one of those replicas. This uses `WAIT` and is not
-    /// consensus: if there are more than `count` replicas, one that lacks the lock can be promoted.
-    /// While there are fewer, no lock can be acquired, and held locks are lost when their leases
-    /// expire.
+    /// Locks exclude each other through a failover without this. Set it if job records, fenced values
+    /// or kept locks must survive one too. This uses `WAIT` and is not consensus: if there are more
+    /// than `count` replicas, one that lacks a write can be promoted. While there are fewer, no lock
+    /// can be acquired, and held locks are lost when their leases expire.
     ///
     /// Waiting for replicas also delays the client's other requests. The memory backend ignores
     /// this option; PostgreSQL, MySQL, etcd and ZooKeeper reject it.

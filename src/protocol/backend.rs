@@ -13,7 +13,7 @@ use super::inspect::{LockInfo, TicketInfo};
 use super::pending::PendingReply;
 use super::reply::{Event, Reply};
 use super::request::{Operation, Request};
-use super::{Check, Claim};
+use super::{Check, Claim, LostWrites};
 use crate::clock::{self, Clock};
 
 /// An opened backend and the stream of its events.
@@ -158,9 +158,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Starts a health check. An unresponsive server results in [`Event::Disconnected`].
     fn check_health(&self) {}
 
-    /// Starts gathering what [`Event::PrimaryChanged`] needs to date a loss. Only a client with write
-    /// locks calls this, so that no other pays for it. Idempotent.
-    fn track_replication(&self) {}
+    /// Returns which grants and renewals of `name` a new primary could lack, from
+    /// [`Event::Unconfirmed`] until its server is confirmed again.
+    fn possibly_lost(&self, _name: &str) -> Option<LostWrites> {
+        None
+    }
 
     /// Returns whether an [`Event::PrimaryChanged`] can concern a write that starts now.
     fn reports_lost_writes(&self) -> bool {

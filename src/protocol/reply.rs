@@ -79,4 +79,8 @@ pub enum Event {
     /// [`Reconnected`](Self::Reconnected) reports.
     #[allow(dead_code, reason = "only Redis sends it")]
     DataLost(DataLoss),
+    /// A primary may have been replaced, so holds must not outlast what its replicas have. See
+    /// [`Backend::possibly_lost`](super::Backend::possibly_lost).
+    #[allow(dead_code, reason = "only Redis sends it")]
+    Unconfirmed,
 }

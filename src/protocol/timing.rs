@@ -71,6 +71,9 @@ pub const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// How long a Redis server that may have lost its data grants nothing, so that holders can return.
 pub const GATE: Duration = Duration::from_secs(4);
 
+/// A Redis replica is assumed to be promoted no sooner than this after its primary has fallen silent.
+pub const MIN_PROMOTION_DELAY: Duration = Duration::from_secs(3);
+
 /// On Redis, a queue expires this long after the last request from any waiter.
 pub const QUEUE_TTL: Duration = Duration::from_secs(45);
 

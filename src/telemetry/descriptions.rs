@@ -35,6 +35,7 @@ pub fn describe_metrics() {
         LossReason::Expired,
         LossReason::MaxHold,
         LossReason::Forgotten,
+        LossReason::Unconfirmed,
     ] {
         counter!("lockwright_lost_total", "reason" => reason.as_str()).increment(0);
     }

@@ -81,6 +81,8 @@ pub struct History {
     pub cached_reads: Vec<CachedRead>,
     pub slots: Vec<CompletedSlot>,
     pub split_brains: Vec<SplitBrain>,
+    /// The periods in which a primary has recorded slots that its replicas never received.
+    pub lost_records: Vec<Range<Timestamp>>,
     /// The periods in which the backend may have lost data, as its documentation allows.
     pub data_loss: Vec<Range<Timestamp>>,
     /// The fault-free periods, in each of which every task must acquire a lock.

@@ -101,8 +101,10 @@ async fn reports_permission_persistence_and_replication_problems() -> Result {
         .await?
         .assert_code(1)
         .assert_stdout("+rpush")
-        .assert_stdout("disk write failed")
-        .assert_stdout("min-replicas-to-write");
+        .assert_stdout("disk write failed");
+    let redisson = server.url().replace("redis://", "redisson://");
+    let outcome = fixture.run(&format!("doctor --url {redisson}")).await?;
+    outcome.assert_code(1).assert_stdout("min-replicas-to-write");
     Ok(())
 }
 
@@ -357,39 +359,52 @@ async fn does_not_retry_a_refused_connection() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn plain_url_with_a_replica_gets_no_sentinel_row() -> Result {
-    let (fixture, primary) = (Fixture::new().await?, start_primary());
-    let _replica = start_replica(&primary);
-    wait_for_replicas(&primary, 1).await;
-    let outcome = fixture.run(&format!("doctor --url {}", primary.url())).await?;
-    outcome.assert_code(0).assert_stdout("A primary behind a name or proxy");
-    assert!(!outcome.stdout.contains("Sentinel"), "{outcome:?}");
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn says_whether_replication_offsets_are_visible() -> Result {
+async fn names_the_row_of_the_failover_table() -> Result {
     let (fixture, primary) = (Fixture::new().await?, start_primary());
     let doctor = format!("doctor --url {}", primary.url());
-    fixture
-        .run(&doctor)
-        .await?
-        .assert_code(0)
-        .assert_stdout("replication offsets: none");
+    fixture.run(&doctor).await?.assert_code(0).assert_stdout("row \"No replicas\"");
     let _replica = start_replica(&primary);
     wait_for_replicas(&primary, 1).await;
-    fixture
-        .run(&doctor)
-        .await?
+    let outcome = fixture.run(&doctor).await?;
+    outcome
         .assert_code(0)
-        .assert_stdout("replication offsets: visible");
+        .assert_stdout("row \"Replicas, with the default URL\"")
+        .assert_stdout("3s or more is assumed");
+    assert!(!outcome.stdout.contains("WARN  replicas"), "{outcome:?}");
+    assert!(!outcome.stdout.contains("Sentinel"), "{outcome:?}");
     primary.connection().ok(&["ACL", "SETUSER", "default", "-info"]);
     fixture
         .run(&doctor)
         .await?
         .assert_code(1) // the other settings cannot be checked either
-        .assert_stdout("WARN  replication offsets: hidden");
+        .assert_stdout("WARN  replicas: hidden");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn fails_if_a_promotion_can_come_too_soon() -> Result {
+    let (fixture, primary) = (Fixture::new().await?, start_primary());
+    let _replica = start_replica(&primary);
+    wait_for_replicas(&primary, 1).await;
+    let sentinel = Sentinel::start(&format!("127.0.0.1 {}", primary.port()), "");
+    let cluster = Cluster::start(1, 1).await;
+    cluster.replicate(0, 1).await;
+    wait_for_replicas(&cluster.nodes[0], 1).await;
+    let urls = [
+        format!("redis-sentinel://127.0.0.1:{}/main", sentinel.port()),
+        format!("redis-cluster://127.0.0.1:{}", cluster.nodes[0].port()),
+    ];
+    for (millis, code) in [("2999", 1), ("3000", 0)] {
+        sentinel
+            .connection()
+            .ok(&["SENTINEL", "SET", "main", "down-after-milliseconds", millis]);
+        cluster.set(&format!("cluster-node-timeout {millis}"));
+        for (url, setting) in urls.iter().zip(["down-after-milliseconds", "cluster-node-timeout"]) {
+            let outcome = fixture.run(&format!("doctor --url {url}")).await?;
+            outcome.assert_code(code).assert_stdout(&format!("{setting} is {millis}"));
+        }
+    }
     Ok(())
 }
 

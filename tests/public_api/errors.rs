@@ -64,6 +64,7 @@ fn errors_keep_their_variants_and_conversions() {
         (LossReason::Expired, "expired"),
         (LossReason::MaxHold, "max_hold"),
         (LossReason::Forgotten, "forgotten"),
+        (LossReason::Unconfirmed, "unconfirmed"),
         (LossReason::Closed, "closed"),
     ] {
         assert_eq!(reason.as_str(), text);

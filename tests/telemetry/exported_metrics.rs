@@ -102,6 +102,7 @@ async fn cache_counts_lookups_and_invalidations_but_no_lost_lock() -> Result {
         r#"cache_hits_total{cache="c"} 1"#,
         r#"cache_misses_total{cache="c"} 6"#,
         r#"lost_total{reason="forgotten"} 0"#,
+        r#"lost_total{reason="unconfirmed"} 0"#,
     ];
     for line in others.map(String::from).into_iter().chain(invalidations) {
         assert!(

@@ -1,5 +1,6 @@
 //! One simulated server, with the server side of its connections.
 
+use std::mem::take;
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -14,7 +15,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::capabilities::{Deployment, Setup, Wakeups};
-use crate::epochs::{Epochs, Hosting};
+use crate::epochs::{Epochs, Hosting, Link, LinkEnd};
 use crate::protocol::timing::BACKOFF_THRESHOLD;
 use crate::protocol::{Capabilities, Event, LockInfo, LostWrites, Request, codec};
 use crate::scripts::{
@@ -53,6 +54,10 @@ pub struct Node {
     connections: Mutex<Vec<Arc<Connection>>>,
     faults_enabled: AtomicBool,
     stops: Mutex<Option<Stops>>,
+    link: Mutex<Option<Link>>,
+    /// The former primary, if it is still alive.
+    deposed: Mutex<Option<Arc<Self>>>,
+    is_deposed: bool,
     pub backoff_threshold: Mutex<NonZeroU32>,
 }
 
@@ -103,12 +108,17 @@ pub struct Connection {
     socket: AtomicU64,
     /// The client has closed it or was killed, so it is never restored.
     is_closed: AtomicBool,
+    is_to_deposed: AtomicBool,
+    reaches_authority: AtomicBool,
     /// The reply to the next call of the lock script is lost.
     pub loses_reply: AtomicBool,
     /// What the client's distance adds to each round trip.
     pub round_trip: Mutex<Duration>,
     /// How many requests the client has sent to the lock script.
     pub requests: AtomicUsize,
+    /// Its health checks, and its questions to the authority.
+    pub checks: AtomicUsize,
+    pub questions: AtomicUsize,
     events: UnboundedSender<InFlight>,
 }
 
@@ -119,6 +129,18 @@ impl Connection {
 
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(SeqCst)
+    }
+
+    pub fn socket(&self) -> u64 {
+        self.socket.load(SeqCst)
+    }
+
+    pub fn reaches_authority(&self) -> bool {
+        self.reaches_authority.load(SeqCst)
+    }
+
+    pub fn set_reaches_authority(&self, reaches: bool) {
+        self.reaches_authority.store(reaches, SeqCst);
     }
 
     /// Returns whether a request that was sent on this socket can still arrive.
@@ -166,6 +188,7 @@ impl Node {
     pub fn with_epochs(capabilities: Capabilities, hosting: Hosting) -> Arc<Self> {
         let node = Self::start(LOCK_SCRIPT, capabilities, Some(Epochs::new(hosting)));
         node.epochs().establish(&mut node.server.lock().unwrap());
+        *node.link.lock().unwrap() = hosting.replica.map(|_| Link::new());
         node.heal();
         node
     }
@@ -183,6 +206,9 @@ impl Node {
             connections: Mutex::default(),
             faults_enabled: AtomicBool::new(true),
             stops: Mutex::default(),
+            link: Mutex::default(),
+            deposed: Mutex::default(),
+            is_deposed: false,
             backoff_threshold: Mutex::new(BACKOFF_THRESHOLD),
         })
     }
@@ -222,9 +248,13 @@ impl Node {
             is_up: AtomicBool::new(true),
             socket: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
+            is_to_deposed: AtomicBool::new(false),
+            reaches_authority: AtomicBool::new(true),
             loses_reply: AtomicBool::new(false),
             round_trip: Mutex::default(),
             requests: AtomicUsize::new(0),
+            checks: AtomicUsize::new(0),
+            questions: AtomicUsize::new(0),
             events,
         });
         self.connections.lock().unwrap().push(connection.clone());
@@ -233,6 +263,10 @@ impl Node {
 
     /// Runs the script, publishes its messages and returns its replies.
     pub fn execute(&self, call: &ScriptCall) -> Result<Vec<String>, OutOfMemory> {
+        if self.is_deposed {
+            tracing::debug!("an old primary serves a call");
+            trace(format_args!("on the old primary:"));
+        }
         let mut server = self.server();
         let reply = server.eval(&self.script, &call.keys, &call.argv);
         let (time, ScriptCall { keys, argv }) = (self.started.elapsed(), call);
@@ -252,7 +286,7 @@ impl Node {
             self.started.elapsed()
         ));
         if !take_messages(&mut server).is_empty() {
-            for connection in self.connections().iter().filter(|it| it.is_up()) {
+            for connection in self.connections().iter().filter(|it| self.serves(it)) {
                 connection.send(Incoming::Announcement, self.latency(connection));
             }
         }
@@ -286,7 +320,7 @@ impl Node {
     fn publish(&self, Message { channel, payload }: Message) {
         let event = decode_event(&payload);
         for connection in self.connections() {
-            if connection.channel == channel && connection.is_up() && !self.fault_one_in(50) {
+            if connection.channel == channel && self.serves(&connection) && !self.fault_one_in(50) {
                 let mut delay = self.latency(&connection);
                 if self.fault_one_in(50) {
                     delay += up_to(12 * SECOND);
@@ -339,6 +373,72 @@ impl Node {
         for connection in self.connections() {
             self.reconnect(&connection);
             connection.send(Incoming::FailedOver, Duration::ZERO);
+        }
+    }
+
+    pub fn replication_info(&self) -> String {
+        let link = self.link.lock().unwrap().expect("the node has a replica");
+        link.info(self.epochs().server_number())
+    }
+
+    pub fn end_link(&self, end: LinkEnd) {
+        self.link.lock().unwrap().as_mut().expect("the node has a replica").end = Some(end);
+    }
+
+    /// Replaces the server with a replica that has `keys`. The old one stays alive, with every client.
+    pub fn promote(&self, keys: Keys) {
+        trace(format_args!(
+            "{:?} promotion with {keys:?}",
+            self.started.elapsed()
+        ));
+        let link = self.link.lock().unwrap().replace(Link::new());
+        let deposed = Self {
+            capabilities: self.capabilities,
+            epochs: Some(self.epochs().fork()),
+            server: Mutex::new(take(&mut *self.server())),
+            script: self.script.clone(),
+            started: self.started,
+            connections: Mutex::new(self.connections()),
+            faults_enabled: AtomicBool::new(false),
+            stops: Mutex::default(),
+            link: Mutex::new(link),
+            deposed: Mutex::default(),
+            is_deposed: true,
+            backoff_threshold: Mutex::new(BACKOFF_THRESHOLD),
+        };
+        self.connections().iter().for_each(|it| it.is_to_deposed.store(true, SeqCst));
+        *self.deposed.lock().unwrap() = Some(Arc::new(deposed));
+        self.epochs().on_new_server();
+        self.server().db.keys = keys;
+    }
+
+    /// Returns the server at the other end of a connection.
+    pub fn serving(self: &Arc<Self>, connection: &Connection) -> Arc<Self> {
+        let deposed = self.deposed().filter(|_| connection.is_to_deposed.load(SeqCst));
+        deposed.unwrap_or_else(|| self.clone())
+    }
+
+    pub fn deposed(&self) -> Option<Arc<Self>> {
+        self.deposed.lock().unwrap().clone()
+    }
+
+    fn serves(&self, connection: &Connection) -> bool {
+        connection.is_up() && connection.is_to_deposed.load(SeqCst) == self.is_deposed
+    }
+
+    /// Reconnects a client to the current primary.
+    pub fn move_to_primary(self: &Arc<Self>, connection: &Connection) {
+        self.serving(connection).server().db.subscriptions.remove(&connection.channel);
+        let has_moved = connection.is_to_deposed.swap(false, SeqCst);
+        self.reconnect(connection);
+        if has_moved {
+            connection.send(Incoming::FailedOver, Duration::ZERO);
+        }
+    }
+
+    pub fn leave_old_primary(self: &Arc<Self>, connection: &Connection) {
+        if connection.is_to_deposed.load(SeqCst) {
+            self.move_to_primary(connection);
         }
     }
 

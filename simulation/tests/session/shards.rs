@@ -8,8 +8,8 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use crate::clock::Clock;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Claim, FencedWrite, LockInfo, Operation, Reply, Request,
-    Result,
+    Backend, BackendHandle, Capabilities, Claim, FencedWrite, LockInfo, LostWrites, Operation,
+    Reply, Request, Result,
 };
 
 struct Shards(Vec<Arc<dyn Backend>>);
@@ -65,6 +65,14 @@ impl Backend for Shards {
 
     fn is_recovering(&self, name: &str) -> bool {
         self.of(name).is_recovering(name)
+    }
+
+    fn possibly_lost(&self, name: &str) -> Option<LostWrites> {
+        self.of(name).possibly_lost(name)
+    }
+
+    fn check_health(&self) {
+        self.0.iter().for_each(|shard| shard.check_health());
     }
 
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {

@@ -21,8 +21,8 @@ use crate::epochs::{Admission, Gatekeeper};
 use crate::gate::Access;
 use crate::node::{Connection, InFlight, Node};
 use crate::protocol::{
-    Backend, BackendError, BackendHandle, Capabilities, Claim, FencedWrite, LockInfo, Operation,
-    Reply, Request, Result, codec,
+    Backend, BackendError, BackendHandle, Capabilities, Claim, FencedWrite, LockInfo, LostWrites,
+    Operation, Reply, Request, Result, codec,
 };
 use crate::scripts::ScriptCall;
 use crate::{SECOND, one_in, up_to};
@@ -185,7 +185,7 @@ async fn deliver_calls(
         if let Command::Reclaim(claim) = &batch[0].command {
             log_reclaim(&node, &claim.request);
         }
-        let replies = match node.execute(&call) {
+        let replies = match node.serving(&connection).execute(&call) {
             Ok(replies) => replies.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(refusal(error)); batch.len()],
         };
@@ -255,17 +255,17 @@ impl SimulatedBackend {
     }
 
     /// Runs a call that is not part of the lock script.
-    async fn round_trip<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
+    async fn round_trip<T>(&self, call: impl FnOnce(&Node) -> T) -> Result<T> {
         sleep(self.node.latency(&self.connection)).await;
         self.node.running().await;
-        let reply = self.connection.is_up().then(call);
+        let reply = self.connection.is_up().then(|| call(&self.node.serving(&self.connection)));
         sleep(self.node.latency(&self.connection)).await;
         let reply = reply.filter(|_| self.connection.is_up());
         reply.ok_or(BackendError::transient("disconnected"))
     }
 
     async fn run_fenced(&self, name: &str, argv: &[&str]) -> Result<Vec<String>> {
-        let call = || self.node.execute_fenced(name, argv);
+        let call = |node: &Node| node.execute_fenced(name, argv);
         self.round_trip(call).await?.map_err(refusal)
     }
 
@@ -309,8 +309,18 @@ impl Backend for SimulatedBackend {
         self.gatekeeper.as_ref().is_some_and(|it| it.is_closed())
     }
 
+    fn possibly_lost(&self, _name: &str) -> Option<LostWrites> {
+        self.gatekeeper.as_ref()?.lookout.as_ref()?.detector.possibly_lost()
+    }
+
+    fn check_health(&self) {
+        if let Some(lookout) = self.gatekeeper.as_ref().and_then(|it| it.lookout.as_ref()) {
+            lookout.check_health();
+        }
+    }
+
     async fn queue_idle_time(&self, name: &str) -> Result<Option<Duration>> {
-        self.round_trip(|| self.node.queue_idle_time(name)).await
+        self.round_trip(|node| node.queue_idle_time(name)).await
     }
 
     async fn call(&self, operation: Operation, request: &Request) -> Result<Reply> {
@@ -327,12 +337,12 @@ impl Backend for SimulatedBackend {
     }
 
     async fn has_receipt(&self, request: &Request) -> Result<bool> {
-        self.round_trip(|| self.node.has_receipt(request)).await
+        self.round_trip(|node| node.has_receipt(request)).await
     }
 
     async fn inspect(&self, name: &str) -> Result<Vec<LockInfo>> {
         assert!(!name.contains('*'), "patterns are not simulated");
-        let lock = self.round_trip(|| self.node.inspect(name)).await?;
+        let lock = self.round_trip(|node| node.inspect(name)).await?;
         Ok(Vec::from_iter(lock))
     }
 
@@ -345,7 +355,7 @@ impl Backend for SimulatedBackend {
 
     async fn inspect_possible_holders(&self, name: &str) -> Result<Vec<LockInfo>> {
         if let Some(gatekeeper) = &self.gatekeeper {
-            gatekeeper.admit(Access::Rival).await?;
+            gatekeeper.wait_at_gate().await?;
         }
         self.inspect_holders(name).await
     }

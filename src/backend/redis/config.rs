@@ -1,7 +1,6 @@
 //! Server addresses and credentials, parsed from a URL.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::advice::Advice;
@@ -9,6 +8,7 @@ use super::epoch::Epochs;
 use super::eviction::Eviction;
 use super::exit::Exit;
 use super::polling::Polling;
+use super::primary::authority::Peers;
 use super::token_scale::TokenScale;
 use super::voters::Voters;
 use crate::backend::credentials::PasswordSource;
@@ -62,8 +62,8 @@ pub struct ServerConfig {
     pub epochs: Option<Arc<Epochs>>,
     pub eviction: Arc<Eviction>,
     pub full_server_log: Arc<FullServerLog>,
-    /// Whether the client has had a write lock, so that its health checks ask for offsets.
-    pub has_written: Arc<AtomicBool>,
+    /// Only on a cluster, once the client has opened it.
+    pub peers: Option<Arc<dyn Peers>>,
     /// Ends every connection that is opened with this configuration or a copy of it.
     pub close_signal: CloseSignal,
     #[cfg(feature = "any-tls")]
@@ -154,7 +154,7 @@ impl ServerConfig {
             epochs: None,
             eviction: Arc::new(Eviction::from_url(url, options)?),
             full_server_log: Arc::default(),
-            has_written: Arc::default(),
+            peers: None,
             close_signal: CloseSignal::default(),
             #[cfg(feature = "any-tls")]
             tls: use_tls.then(|| TlsOptions::from_url(url)).transpose()?,

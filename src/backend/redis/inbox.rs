@@ -34,6 +34,7 @@ impl Inbox {
                 Event::Reconnected
             }
             ConnectionEvent::PrimaryChanged(lost) => Event::PrimaryChanged(lost),
+            ConnectionEvent::Unconfirmed => Event::Unconfirmed,
             ConnectionEvent::Disconnected => {
                 // The next server may not know the tokens that were issued from the current floor.
                 self.token_floor.fetch_add(TOKENS_PER_GRANT, Relaxed);
@@ -67,9 +68,9 @@ impl Inbox {
             self.token_floor.fetch_max(grant.token + TOKENS_PER_GRANT, Relaxed);
             grant.token = self.token_scale.apply(grant.token);
             grant.is_contended |= self.eviction.is_exposed();
-            if self.replicas > 0 {
-                // The handoff may not be replicated yet. The engine confirms a lease this short
-                // before using it, and that request waits for the replicas.
+            if self.replicas > 0 || message.is_unconfirmed {
+                // A failover could undo the handoff. The engine repeats its request before it uses a
+                // lease this short, and that waits for the replicas or for a confirmation.
                 grant.lease /= 3;
             }
         }

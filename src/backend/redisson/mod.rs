@@ -368,7 +368,7 @@ fn event_listener(subscriptions: Arc<Subscriptions>, events: UnboundedSender<Eve
         // This format has no caches to invalidate.
         ConnectionEvent::PrimaryChanged(_) => {}
         // It has no epochs either.
-        ConnectionEvent::DataLost(_) => {}
+        ConnectionEvent::DataLost(_) | ConnectionEvent::Unconfirmed => {}
         ConnectionEvent::Message(message) => {
             subscriptions.wake(&message.channel);
             // The client's own channel carries only revocations, which need no lock name.

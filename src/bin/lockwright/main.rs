@@ -84,12 +84,13 @@ enum Command {
     /// On Redis, it also fails if the server can evict held locks. That takes a memory limit, and a
     /// maxmemory-policy of allkeys-* (only a warning with allow_eviction=true), or of volatile-* on
     /// Redlock and redisson://. It fails too if over 90% of maxmemory is used under noeviction, the
-    /// last RDB or AOF write failed, there are two or more replicas and no min-replicas-to-write, or
-    /// the server's clock is off by a second or more.
+    /// last RDB or AOF write failed, the server's clock is off by a second or more, or Sentinel or a
+    /// cluster promotes a replica after less than 3s. On Redlock and redisson://, it warns of replicas,
+    /// and fails if there are two or more and no min-replicas-to-write.
     ///
-    /// On Redis, it also warns if AOF is off, there are replicas (a failover can admit two holders),
-    /// a partition can cause two holders, or the server does not report its eviction policy or its
-    /// clock. It warns that a loss of data can go unnoticed if the server's identity is hidden or
+    /// On Redis, it also warns if AOF is off, or the server hides its replicas, its eviction policy or
+    /// its clock.
+    /// It warns that a loss of data can go unnoticed if the server's identity is hidden or
     /// differs between two connections, or if scripts cannot notice a flush. Except on Redlock, it
     /// warns if a scan of at most 5s finds Redisson's locks, which native keys do not exclude.
     /// Without the permission +hscan, it sees only their queue, token and reader keys.

@@ -75,6 +75,9 @@ fn handle_event(session: Arc<Session>, event: Event) {
             }
             recovery::start(&session, loss);
         }
+        Event::Unconfirmed => {
+            recovery::fall_back(&*session.backend, session.registry.filter(|_| true))
+        }
         Event::Reconnected => {
             session.failures.reconnected();
             session.link.on_reconnected();

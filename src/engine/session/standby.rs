@@ -11,7 +11,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::Session;
-use super::recovery::reclaim;
+use super::recovery::{fall_back, reclaim};
 use super::renewal::renew_through;
 use super::ticket::Ticket;
 use crate::protocol::Backend;
@@ -99,7 +99,8 @@ async fn stand_by(session: Arc<Session>) {
             checked_at = Instant::now();
             backend.check_health();
         }
-        // This backend's events go nowhere, so it is asked whether its server has lost data.
+        // This backend's events go nowhere, so it is asked whether its server has been replaced, or lost data.
+        fall_back(backend, holds.clone());
         let is_at_risk =
             |it: &&Arc<Ticket>| !it.is_for_cache() && backend.is_recovering(&it.request.lock);
         let at_risk = Vec::from_iter(holds.iter().filter(is_at_risk).cloned());

@@ -75,7 +75,8 @@ fn check_loss<'a>(history: &History, hold: &'a Hold) -> Option<Violation<'a>> {
 /// A slot that the old primary has recorded can run again at any later time.
 fn check_slots(history: &History) -> Vec<Violation<'_>> {
     let is_durable = |run: &&CompletedSlot| {
-        !history.split_brains.iter().any(|split| split.grants.contains(&run.ran_at))
+        let splits = history.split_brains.iter().map(|split| &split.grants);
+        !splits.chain(&history.lost_records).any(|window| window.contains(&run.ran_at))
     };
     let mut last_runs = BTreeMap::new();
     let runs = history.slots.iter().filter(is_durable);

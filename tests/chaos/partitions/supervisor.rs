@@ -5,6 +5,7 @@
 //! that a far worker has cached, and that nobody writes again in that round.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -18,7 +19,7 @@ use super::plan::{self, FAR_WORKER, Length, NEAR_WORKER, Partition, Shape, Sides
 use super::report::{Outage, grants, summarize};
 use super::sites::{Promise, REACTION, Site, Timeline};
 use crate::checker::{self, Violation};
-use crate::history::{Actor, History, Timestamp, now};
+use crate::history::{Actor, History, now};
 use crate::resource::Resource;
 use crate::supervisor::{PROGRESS_TIMEOUT, actors, env_number};
 use crate::workload::{self, DIRECTED_TASK, Pace, QUIET_LOCK, WorkerConfig};
@@ -99,7 +100,7 @@ pub struct Supervisor<S> {
 }
 
 /// A partition that has not been healed yet.
-pub struct Split {
+struct Split {
     partition: Partition,
     sides: Sides,
     old_primary: Host,
@@ -120,18 +121,13 @@ impl<S: Site> Supervisor<S> {
         Worker::start_as(Host::worker(index).uid(), self.run.test, &config)
     }
 
-    pub fn restart_near_worker(&mut self) {
-        self.workers[NEAR_WORKER].kill();
-        self.workers[NEAR_WORKER] = self.start_worker(NEAR_WORKER);
-    }
-
     pub async fn run_round(&mut self, partition: Partition) {
         let split = self.split(partition).await;
         self.heal(split).await;
     }
 
     /// Starts a partition, and returns when it is due to be healed.
-    pub async fn split(&mut self, partition: Partition) -> Split {
+    async fn split(&mut self, partition: Partition) -> Split {
         self.stage().await;
         let old_primary = self.site.primary();
         let sides = self.site.sides(&mut self.run.rng);
@@ -175,7 +171,7 @@ impl<S: Site> Supervisor<S> {
     }
 
     /// Ends a partition, and returns once its effects must be over.
-    pub async fn heal(&mut self, split: Split) {
+    async fn heal(&mut self, split: Split) {
         let Split {
             partition,
             sides,
@@ -203,6 +199,7 @@ impl<S: Site> Supervisor<S> {
         self.wait_for_quiet_read().await;
 
         self.resource.history().split_brains.extend(promise.window.clone());
+        self.resource.history().lost_records.extend(promise.lost_records.clone());
         let outage = Outage::measure(&self.resource.history(), &timeline, now());
         let (round, is_late) = (self.outages.len() + 1, self.is_late(&promise, &outage));
         self.workers[NEAR_WORKER].send("memory");
@@ -290,32 +287,20 @@ impl<S: Site> Supervisor<S> {
         self.resource.history().recoveries.push(started..now());
     }
 
-    /// Waits until the near worker has written the quiet key, and returns whether it has.
-    pub async fn has_written_since(&self, time: Timestamp) -> bool {
-        self.wait_for(LEASE, |history| {
-            history.holds_during(time..now()).any(|hold| hold.names == [QUIET_LOCK])
-        })
-        .await
-    }
-
-    /// Returns whether the checker finds a violation of this kind.
-    pub fn finds(&self, windows: Windows, kind: impl Fn(&Violation) -> bool) -> bool {
-        self.count(windows, kind) > 0
-    }
-
-    fn count(&self, windows: Windows, kind: impl Fn(&Violation) -> bool) -> usize {
+    /// Counts the violations of this kind, including those that the site's promise allows.
+    pub fn count(&self, kind: impl Fn(&Violation) -> bool) -> usize {
         let mut history = self.resource.history();
-        let ignored = match windows {
-            Windows::Allowed => Vec::new(),
-            Windows::Ignored => std::mem::take(&mut history.split_brains),
-        };
+        let allowed = (
+            take(&mut history.split_brains),
+            take(&mut history.lost_records),
+        );
         let count = checker::check(&history, &[]).iter().filter(|it| kind(it)).count();
-        history.split_brains.extend(ignored);
+        (history.split_brains, history.lost_records) = allowed;
         count
     }
 
     pub fn finish(self) {
-        let seen = |kind: fn(&Violation) -> bool| self.count(Windows::Ignored, kind);
+        let seen = |kind: fn(&Violation) -> bool| self.count(kind);
         let overlaps = seen(|it| matches!(it, Violation::Exclusion { .. }));
         let stale_reads = seen(|it| matches!(it, Violation::StaleRead { .. }));
         let reruns = seen(|it| matches!(it, Violation::RepeatedSlot { .. }));
@@ -363,11 +348,4 @@ async fn print_locks(url: String) {
     for lock in locks.iter().flatten().filter(|lock| !lock.waiters.is_empty()) {
         println!("at {:.1?}, still contended: {lock:?}", now());
     }
-}
-
-/// Whether the periods in which the manual allows anomalies count.
-#[derive(Clone, Copy)]
-pub enum Windows {
-    Allowed,
-    Ignored,
 }

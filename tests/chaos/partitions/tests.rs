@@ -11,10 +11,9 @@ use super::sites::redlock::Redlock;
 use super::sites::sentinel::{Protection, Sentinel};
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 use super::sites::sql::Pair;
-use super::supervisor::{self, Run, Windows};
+use super::supervisor::{self, Run};
 use crate::LEASE;
 use crate::checker::Violation;
-use crate::history::now;
 use crate::supervisor::PROGRESS_TIMEOUT;
 
 /// Defines a test that runs `scenario` in a namespace.
@@ -56,13 +55,28 @@ partition_test!(
 
 partition_test!(
     #[ignore = "needs root, nftables and Redis"]
+    sentinel_with_default_url_survives_an_isolated_primary,
+    async |run: Run| {
+        let site = Sentinel::start(Protection::Default).await;
+        run.once(site, Shape::Isolated).await;
+    }
+);
+
+partition_test!(
+    #[ignore = "needs root, nftables and Redis"]
+    cluster_with_default_url_survives_an_isolated_primary,
+    async |run: Run| run.once(Cluster::with_default_url().await, Shape::Isolated).await
+);
+
+partition_test!(
+    #[ignore = "needs root, nftables and Redis"]
     redlock_survives_an_isolated_server,
     async |run: Run| run.once(Redlock::start().await, Shape::Isolated).await
 );
 
 partition_test!(
     #[ignore = "needs root, nftables and Redis"]
-    caches_behind_a_proxy_recover_from_an_isolated_primary,
+    proxy_with_default_url_survives_an_isolated_primary,
     async |run: Run| run.once(Proxy::start().await, Shape::Isolated).await
 );
 
@@ -75,16 +89,19 @@ nightly_test!(
     Sentinel::start(Protection::SomeReplicas)
 );
 nightly_test!(
-    sentinel_with_min_replicas_nightly,
-    Sentinel::start(Protection::MinReplicas)
+    sentinel_with_default_url_nightly,
+    Sentinel::start(Protection::Default)
 );
 nightly_test!(
-    sentinel_unprotected_nightly,
+    sentinel_with_hidden_replicas_nightly,
     Sentinel::start(Protection::None)
 );
 nightly_test!(cluster_with_replicas_nightly, Cluster::with_replicas());
-nightly_test!(cluster_unprotected_nightly, Cluster::unprotected());
-nightly_test!(proxy_nightly, Proxy::start());
+nightly_test!(
+    cluster_with_default_url_nightly,
+    Cluster::with_default_url()
+);
+nightly_test!(proxy_with_default_url_nightly, Proxy::start());
 nightly_test!(redlock_nightly, Redlock::start());
 nightly_test!(
     #[cfg(feature = "postgres")]
@@ -105,46 +122,17 @@ fn isolation() -> Partition {
 }
 
 partition_test!(
-    /// Judges a deployment with the default settings by the promise of a safe one.
+    /// Judges a deployment that hides its replicas by the promise of a safe one.
     #[ignore = "long: run by scripts/nightly partitions"]
     checker_catches_a_split_brain_nightly,
     async |run: Run| {
         let site = Sentinel::start(Protection::None).await;
         let mut supervisor = run.supervise(site, PROGRESS_TIMEOUT).await;
         supervisor.run_round(isolation()).await;
-        let finds = |kind: fn(&Violation) -> bool| supervisor.finds(Windows::Ignored, kind);
+        let finds = |kind: fn(&Violation) -> bool| supervisor.count(kind) > 0;
         assert!(finds(|it| matches!(it, Violation::Exclusion { .. })));
         assert!(finds(|it| matches!(it, Violation::StaleRead { .. })));
         assert!(finds(|it| matches!(it, Violation::RepeatedSlot { .. })));
         supervisor.finish();
-    }
-);
-
-partition_test!(
-    /// A writer that exits before it reaches the new primary cannot repeat its invalidation.
-    #[ignore = "long: run by scripts/nightly partitions"]
-    cluster_stays_stale_without_the_repeated_invalidation_nightly,
-    async |run: Run| {
-        let mut supervisor = run.supervise(Cluster::unprotected().await, PROGRESS_TIMEOUT).await;
-        for is_repeated in [true, false] {
-            // The write has to wait for the readers' leases, and the old primary may stop first.
-            let mut has_written = false;
-            for _ in 0..5 {
-                let started = now();
-                let split = supervisor.split(isolation()).await;
-                has_written = supervisor.has_written_since(started).await;
-                if has_written && !is_repeated {
-                    supervisor.restart_near_worker();
-                }
-                supervisor.heal(split).await;
-                if has_written {
-                    break;
-                }
-            }
-            assert!(has_written, "the old primary never granted the write");
-            let is_stale = |it: &Violation| matches!(it, Violation::StaleRead { .. });
-            assert!(supervisor.finds(Windows::Ignored, is_stale));
-            assert_eq!(supervisor.finds(Windows::Allowed, is_stale), !is_repeated);
-        }
     }
 );

@@ -4,6 +4,7 @@ pub mod cluster;
 mod cluster_down;
 mod degraded;
 mod failover;
+mod old_primary;
 mod redlock;
 mod replication;
 mod sentinel;

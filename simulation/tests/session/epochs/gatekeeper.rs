@@ -10,15 +10,19 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, WeakUnboundedSender}
 use tokio::time::{sleep, sleep_until};
 use tracing::debug;
 
+use super::replica::Lookout;
 use super::server::{CHANNEL, in_namespace};
 use crate::MILLI;
 use crate::gate::{Access, Pass};
 use crate::keeper::{Answer, Identity, Keeper, Notice, Server};
 use crate::node::{Connection, InFlight, Incoming, Node};
+use crate::primary::detector::UNCONFIRMED;
 use crate::protocol::{BackendError, Event, Result};
 
 pub struct Gatekeeper {
     keeper: Keeper,
+    /// Only if the node has a replica.
+    pub lookout: Option<Lookout>,
     node: Arc<Node>,
     connection: Arc<Connection>,
     /// The latest that the client knows of.
@@ -51,8 +55,12 @@ impl Gatekeeper {
         if node.epochs().hosting.evicts {
             keeper.pin_keys();
         }
+        let sink = events.downgrade();
+        let deliver = move |event| drop(sink.upgrade().map(|events| events.send(event)));
+        let replica = node.epochs().hosting.replica;
         Arc::new(Self {
             keeper,
+            lookout: replica.map(|chooser| Lookout::new(chooser, node, connection, deliver)),
             node: node.clone(),
             connection: connection.clone(),
             socket: AtomicU64::new(0),
@@ -91,13 +99,33 @@ impl Gatekeeper {
             argument: pass.argument.clone(),
             socket: self.socket.load(SeqCst),
         };
+        self.lookout.iter().for_each(Lookout::on_request);
+        let socket = admission.socket;
         let line = send(admission).await?;
+        if line.starts_with("granted") {
+            self.confirm(socket).await?;
+        }
         if line == "closed" {
             debug!("the lock script refuses a request");
             self.keeper.on_refused(&pass);
             return Err(BackendError::recovering());
         }
         Ok(line)
+    }
+
+    /// Fails unless the absence of a holder means something.
+    pub async fn wait_at_gate(&self) -> Result<()> {
+        self.admit(Access::Rival).await?;
+        self.confirm(self.socket.load(SeqCst)).await
+    }
+
+    async fn confirm(&self, socket: u64) -> Result<()> {
+        match self.lookout.as_ref().filter(|it| !it.detector.allows_grant()) {
+            Some(lookout) if !lookout.confirm().await || socket != self.socket.load(SeqCst) => {
+                Err(BackendError::transient(UNCONFIRMED))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Runs the keeper on each socket, and delivers the events.
@@ -107,6 +135,7 @@ impl Gatekeeper {
         _events: UnboundedSender<Event>,
     ) {
         let mut serving = Some(self.serve(0).boxed());
+        let mut watching = self.lookout.as_ref().map(|it| it.run().boxed());
         loop {
             let arrival = async {
                 let InFlight {
@@ -119,6 +148,7 @@ impl Gatekeeper {
             let incoming = tokio::select! {
                 biased;
                 Some(error) = OptionFuture::from(serving.as_mut()) => panic!("{error}"),
+                Some(never) = OptionFuture::from(watching.as_mut()) => match never {},
                 incoming = arrival => incoming,
             };
             if matches!(
@@ -132,9 +162,21 @@ impl Gatekeeper {
             match incoming {
                 None => return,
                 Some(Incoming::Disconnected) => {}
-                Some(Incoming::Connected { socket }) => serving = Some(self.serve(socket).boxed()),
+                Some(Incoming::Connected { socket }) => {
+                    self.lookout.iter().for_each(Lookout::on_connected);
+                    serving = Some(self.serve(socket).boxed());
+                }
                 Some(Incoming::Announcement) => self.keeper.check(),
                 Some(Incoming::Message(_)) if !self.is_open() => debug!("the gate drops a message"),
+                Some(Incoming::Message(mut event)) => {
+                    // As in `backend::redis::inbox`.
+                    if let Event::Granted { grant, .. } = &mut event
+                        && self.lookout.as_ref().is_some_and(|it| !it.detector.allows_grant())
+                    {
+                        grant.lease /= 3;
+                    }
+                    self.deliver(event);
+                }
                 Some(other) => other.into_event().into_iter().for_each(|it| self.deliver(it)),
             }
         }
@@ -145,7 +187,7 @@ impl Gatekeeper {
         let socket = Socket {
             client: self,
             number,
-            identity: self.node.epochs().identity(),
+            identity: self.node.serving(&self.connection).epochs().identity(),
             own_channel: in_namespace(&self.connection.channel),
         };
         self.keeper.run(&socket).await
@@ -162,7 +204,7 @@ impl Socket<'_> {
         self.travel().await;
         self.client.node.running().await;
         self.stall_if_broken().await;
-        let reply = request(&self.client.node);
+        let reply = request(&self.client.node.serving(&self.client.connection));
         self.travel().await;
         self.stall_if_broken().await;
         reply

@@ -21,20 +21,24 @@ use crate::{MILLI, SECOND, transport};
 
 const SINGLE: Kind = Kind::Semaphore { limit: 1 };
 
-struct Site {
-    node: Arc<Node>,
-    holder: Arc<LockTable>,
+pub struct Site {
+    pub node: Arc<Node>,
+    pub holder: Arc<LockTable>,
     rival: Arc<LockTable>,
 }
 
-fn lock(client: &Arc<LockTable>, kind: Kind, name: &str) -> Lock {
+pub fn lock(client: &Arc<LockTable>, kind: Kind, name: &str) -> Lock {
     Lock::new(kind, [client.entry(name.to_owned())])
 }
 
 impl Site {
     fn new() -> Self {
-        fastrand::seed(0);
-        let node = Node::with_epochs(SENTINEL.capabilities(), Hosting::default());
+        Self::hosted(Hosting::default(), 0)
+    }
+
+    pub fn hosted(hosting: Hosting, seed: u64) -> Self {
+        fastrand::seed(seed);
+        let node = Node::with_epochs(SENTINEL.capabilities(), hosting);
         let [holder, rival] = ["holder", "rival"].map(|id| {
             let config = SessionConfig {
                 client_id: id.to_owned(),

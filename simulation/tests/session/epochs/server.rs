@@ -8,6 +8,7 @@ use simulation::{EPOCH_SCRIPT, START_TIME_US};
 use tokio::time::Instant;
 
 use crate::keeper::Identity;
+use crate::primary::standing::Chooser;
 
 /// The channel of all clients.
 pub const CHANNEL: &str = "ns:all";
@@ -19,6 +20,8 @@ pub struct Hosting {
     pub evicts: bool,
     /// A proxy hides its `run_id`.
     pub is_hidden: bool,
+    /// It has a replica, which this can promote.
+    pub replica: Option<Chooser>,
 }
 
 pub struct Epochs {
@@ -29,7 +32,7 @@ pub struct Epochs {
 }
 
 /// What a restart replaces.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Process {
     number: u64,
     scripts: BTreeSet<String>,
@@ -54,6 +57,14 @@ impl Epochs {
         for seconds_ago in [64, 60] {
             server.db.now_us = START_TIME_US - seconds_ago * 1_000_000;
             self.execute(server, &["full", "", "", "", CHANNEL, ""]).unwrap();
+        }
+    }
+
+    /// Returns those of a server that lives on beside its replacement.
+    pub fn fork(&self) -> Self {
+        Self {
+            process: Mutex::new(self.process.lock().unwrap().clone()),
+            ..Self::new(self.hosting)
         }
     }
 

@@ -39,7 +39,6 @@ struct State {
     backend: Arc<dyn Backend>,
     lineage: Lineage,
     visited: BTreeSet<usize>,
-    has_written: bool,
     /// The names whose holders were listed, which is the first step of a repetition.
     listed: BTreeSet<String>,
 }
@@ -73,7 +72,6 @@ impl Link {
                 backend: connect(primary, client_id, &sender),
                 lineage: Lineage::default(),
                 visited: BTreeSet::new(),
-                has_written: false,
                 listed: BTreeSet::new(),
             }),
             events: sender,
@@ -116,7 +114,7 @@ impl Link {
             Route::Proxy => "proxy".to_owned(),
             _ => primary.id.to_string(),
         };
-        self.state().lineage.on_connected(&address, self.ask(primary), Instant::now())
+        self.state().lineage.on_connected(&address, &self.ask(primary), Instant::now())
     }
 
     fn ask(&self, primary: &Primary) -> Replication {
@@ -152,19 +150,15 @@ impl Backend for Link {
         self.backend().accepts_requests()
     }
 
-    fn track_replication(&self) {
-        self.state().has_written = true;
-    }
-
     fn reports_lost_writes(&self) -> bool {
         true
     }
 
     fn check_health(&self) {
         let mut state = self.state();
-        if state.has_written && state.backend.accepts_requests() {
+        if state.backend.accepts_requests() {
             let replication = self.ask(&state.primary);
-            assert_eq!(state.lineage.on_checked(replication, Instant::now()), None);
+            assert_eq!(state.lineage.on_checked(&replication, Instant::now()), None);
         }
     }
 

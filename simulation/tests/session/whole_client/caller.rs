@@ -181,6 +181,7 @@ impl Caller {
             Fault::Close => world.start_closing(client),
             Fault::FillServer(length) => world.fill_server(length),
             Fault::Lose(loss) => world.lose_data(loss),
+            Fault::Promote(promotion) => world.promote(promotion),
         }
         // Lets a kill or a pause take effect before the next step.
         tokio::task::yield_now().await;

@@ -80,7 +80,9 @@ pub struct Aftermath {
     pub may_lack_record: bool,
     /// The tickets that a snapshot has brought back after their release. They stay until they expire, or
     /// are in somebody's way.
-    pub revived: BTreeSet<String>,
+    revived: BTreeSet<String>,
+    /// The tickets that a replica had at its promotion.
+    promoted: BTreeSet<String>,
 }
 
 impl Loss {
@@ -115,23 +117,33 @@ impl Loss {
     }
 }
 
-/// Returns random tasks with one or two losses, and further tasks that would notice a broken promise.
-pub fn generate() -> Program {
-    let mut program = generator::without_faults();
-    let losses = Vec::from_iter((0..pick(&[1, 1, 1, 2])).map(|_| Loss::random()));
+/// Returns random tasks with these faults, and further tasks that would notice a broken promise.
+pub fn with_witnesses(faults: impl FnOnce() -> Vec<Fault>) -> Program {
+    let (mut program, faults) = (generator::without_faults(), faults());
     let witnesses = pick(&[rivals, rivals, reader_and_writer, repeated_job])();
     program.tasks.truncate(fastrand::usize(..=program.tasks.len()));
     program.tasks.extend(witnesses.into_iter().map(|steps| Task {
         client: fastrand::usize(..CLIENTS),
         steps,
     }));
-    for &loss in &losses {
+    for fault in faults {
         let task = fastrand::usize(..program.tasks.len());
-        insert_fault(&mut program.tasks[task].steps, Fault::Lose(loss));
+        insert_fault(&mut program.tasks[task].steps, fault);
     }
+    program
+}
+
+/// Returns a program with one or two losses.
+pub fn generate() -> Program {
+    let mut losses = Vec::new();
+    let mut program = with_witnesses(|| {
+        losses.extend((0..pick(&[1, 1, 1, 2])).map(|_| Loss::random()));
+        losses.iter().copied().map(Fault::Lose).collect()
+    });
     program.hosting = Hosting {
         evicts: one_in(4) || losses.iter().any(|it| matches!(it.cause, Cause::Eviction(_))),
         is_hidden: one_in(5),
+        replica: None,
     };
     if one_in(3) {
         (program.shards, program.faulty_shard) = (2, pick(&[None, Some(0), Some(1)]));
@@ -183,11 +195,8 @@ fn tickets(node: &Node) -> BTreeSet<String> {
 impl World {
     pub fn lose_data(self: &Arc<Self>, loss: Loss) {
         for node in self.faulty_nodes.clone() {
-            let (world, snapshot) = (Arc::downgrade(self), node.snapshot());
-            self.after(loss.after, move || {
-                let Some(world) = world.upgrade().filter(|it| !it.is_over.get()) else {
-                    return;
-                };
+            let snapshot = node.snapshot();
+            self.later(loss.after, move |world| {
                 world.aftermath.lock().unwrap().may_close_gate = true;
                 match loss.cause {
                     Cause::Restart(restart) => world.restart(&node, restart, snapshot),
@@ -199,6 +208,34 @@ impl World {
                 }
             });
         }
+    }
+
+    /// Causes a fault after `delay`, unless the program is over by then.
+    pub fn later(
+        self: &Arc<Self>,
+        delay: Duration,
+        fault: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let world = Arc::downgrade(self);
+        self.after(delay, move || {
+            if let Some(world) = world.upgrade().filter(|it| !it.is_over.get()) {
+                fault(&world);
+            }
+        });
+    }
+
+    pub fn promote_replica(&self, node: &Node, snapshot: Keys) {
+        node.promote(snapshot);
+        self.aftermath.lock().unwrap().promoted.extend(tickets(node));
+    }
+
+    /// Returns whether a ticket's release has reached only a server that has been replaced.
+    pub fn has_missed_release(&self, ticket: &str) -> bool {
+        let aftermath = self.aftermath.lock().unwrap();
+        let mut deposed = self.nodes.iter().filter_map(|node| node.deposed());
+        aftermath.revived.contains(ticket)
+            || aftermath.promoted.contains(ticket)
+                && !deposed.any(|it| tickets(&it).contains(ticket))
     }
 
     fn restart(&self, node: &Arc<Node>, restart: Restart, snapshot: Keys) {

@@ -13,6 +13,7 @@
 //!    programs that hang in one, and have to log it.
 //!
 //! [`losses`] checks the same through restarts, old snapshots, flushes and evictions.
+//! [`promotions`] does so beside an old primary that stays alive.
 //! [`order`] checks that a fair queue keeps its order through outages and the loss of its data.
 //!
 //! A feature is finished when [`generator`] or [`traffic`] uses it.
@@ -30,6 +31,7 @@ mod observer;
 mod order;
 mod overload;
 mod program;
+mod promotions;
 mod run;
 mod runners;
 mod shrink;
@@ -200,6 +202,20 @@ fn generate_losses(seed: u64) -> Program {
 #[test]
 fn programs_are_safe_through_a_loss_of_data() {
     check_branches(losses::PROGRAMS, generate_losses, &losses::BRANCHES);
+}
+
+fn generate_promotions(seed: u64) -> Program {
+    fastrand::seed(seed);
+    add_options(promotions::generate())
+}
+
+#[test]
+fn programs_are_safe_beside_an_old_primary() {
+    check_branches(
+        promotions::PROGRAMS,
+        generate_promotions,
+        &promotions::BRANCHES,
+    );
 }
 
 /// A sample of at least the default size has to reach each of the `branches`.

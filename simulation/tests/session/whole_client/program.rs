@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::losses::Loss;
+use super::promotions::Promotion;
 use crate::epochs::Hosting;
 use crate::protocol::Kind;
 use crate::protocol::timing::BACKOFF_THRESHOLD;
@@ -245,6 +246,8 @@ pub enum Fault {
     FillServer(Duration),
     /// The server loses data. Unlike other faults, it can occur twice in a program.
     Lose(Loss),
+    /// A replica is promoted, and the old primary stays alive.
+    Promote(Promotion),
 }
 
 pub fn count(steps: &[Step], predicate: impl Fn(&Step) -> bool + Copy) -> u32 {

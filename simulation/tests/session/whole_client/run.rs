@@ -110,9 +110,14 @@ fn progress_bound(program: &Program, fault: Option<Fault>) -> Duration {
                 | Fault::Failover(length),
             ) => length,
             Action::Fault(Fault::Lose(loss)) => loss.longest_delay(),
+            Action::Fault(Fault::Promote(promotion)) => promotion.longest_delay(),
             _ => Duration::ZERO,
         };
-        steps.iter().map(|it| of_step(it) + own_time(&it.body)).sum()
+        let runs = |step: &Step| match step.action {
+            Action::Repeat(count) => count,
+            _ => 1,
+        };
+        steps.iter().map(|it| of_step(it) + own_time(&it.body) * runs(it)).sum()
     }
 
     let slow_lookups: u32 = program.tasks.iter().map(|it| slow_lookups(&it.steps)).sum();
@@ -167,9 +172,10 @@ async fn check_that_nothing_is_left(world: &Arc<World>, bound: Duration) {
         NAMES.iter().find_map(|name| {
             let lock = world.nodes.iter().find_map(|it| it.inspect(name))?;
             let mut tickets = lock.holders.into_iter().chain(lock.waiters);
-            let revived = &world.aftermath.lock().unwrap().revived;
             tickets.find(|it| {
-                is_open(&it.client) && is_due(name, &it.ticket) && !revived.contains(&it.ticket)
+                is_open(&it.client)
+                    && is_due(name, &it.ticket)
+                    && !world.has_missed_release(&it.ticket)
             })
         })
     };

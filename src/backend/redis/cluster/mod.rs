@@ -4,7 +4,9 @@
 //! so that the engine retries. Only [`Route::FollowFirstKey`] and [`Cluster::read`] follow `ASK`.
 //!
 //! [`sharded`] has the subscriptions that keep the messages of contended locks within their shard.
+//! [`peers`] lets the other primaries confirm one.
 
+mod peers;
 pub mod sharded;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +18,7 @@ use futures_util::FutureExt;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 
+use self::peers::OtherPrimaries;
 use super::config::ServerConfig;
 use super::connection::{Connection, ConnectionEvent, Listener, not_connected};
 use super::error::SLOT_NOT_SERVED;
@@ -59,7 +62,7 @@ impl Cluster {
     /// Starts discovering the cluster from `seeds` in the background.
     pub fn open(
         seeds: Vec<Address>,
-        config: ServerConfig,
+        mut config: ServerConfig,
         channel: String,
         listener: Listener,
     ) -> Self {
@@ -70,6 +73,10 @@ impl Cluster {
             last_error: not_connected(),
         }));
         let refresh_requested = Arc::new(Notify::new());
+        config.peers = Some(Arc::new(OtherPrimaries {
+            map: Arc::downgrade(&map),
+            refresh_requested: refresh_requested.clone(),
+        }));
         let refresher = Refresher {
             seeds,
             config: config.clone(),
@@ -388,10 +395,9 @@ async fn fetch_slot_ranges(nodes: &Nodes) -> Result<Vec<Assignment>> {
     let mut nodes: Vec<_> = nodes.iter().collect();
     // In random order, because a partitioned node keeps returning a stale map.
     fastrand::shuffle(&mut nodes);
-    let (connected, others): (Vec<_>, Vec<_>) =
-        nodes.into_iter().partition(|(_, node)| node.is_connected());
+    nodes.sort_by_cached_key(|(_, node)| (!node.is_connected(), node.is_doubted()));
     let mut last_error = not_connected();
-    for (address, node) in connected.into_iter().chain(others) {
+    for (address, node) in nodes {
         last_error = match node.send(&["CLUSTER", "SLOTS"]).await {
             Ok(reply) if !reply.is_empty() => return Ok(parse_slot_ranges(&reply, address)),
             Ok(_) => {

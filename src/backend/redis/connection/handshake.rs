@@ -34,6 +34,8 @@ pub struct Established {
     pub has_shard_channels: bool,
     pub eviction_policy: Policy,
     pub replication: Replication,
+    /// When the question about that was sent.
+    pub asked_at: Instant,
     /// Only on a connection with a gate, and unless the server hides it.
     pub run_id: Option<String>,
     /// Whether the server lacked the scripts, although no request had found one missing.
@@ -75,6 +77,7 @@ pub(super) async fn establish(
             has_shard_channels: false,
             eviction_policy: Policy::Nothing,
             replication: Replication::Hidden,
+            asked_at: Instant::now(),
             run_id: None,
             has_lost_scripts: false,
         });
@@ -128,6 +131,7 @@ pub(super) async fn establish(
         eviction_policy,
         has_lost_scripts: loading == Loading::IfMissing && !has_marker,
         replication: Replication::parse(&unless_hidden(replication)?),
+        asked_at: started_at,
         run_id: info_field(&unless_hidden(server)?, "run_id").map(str::to_owned),
     })
 }

@@ -8,15 +8,18 @@
 //! | [`handshake`] | Checks that a server can store locks, and has the scripts |
 //! | [`upkeep`] | Follows the server's epoch and eviction policy |
 //! | [`node`], [`identity`] | Connect the epoch's keeper to a socket, and tell a server from its predecessors |
+//! | [`confirm`], [`name`] | Let grants count only while the server is confirmed as the primary |
 //! | [`sweep`] | Gives an expiry to the pinned keys of crashed holders |
 //! | [`redial`] | Gets a holder back to a new server in time |
 //! | [`reauthenticate`] | Replaces the credentials before they expire |
 //! | [`cluster_state`] | Asks a node whether the cluster is down |
 
 mod cluster_state;
+mod confirm;
 mod handshake;
 mod health;
 mod identity;
+mod name;
 mod node;
 mod reauthenticate;
 mod redial;
@@ -44,6 +47,7 @@ use super::driver::Message;
 use super::epoch::gate::{Access, PINS_ONLY, Pass};
 use super::epoch::keeper::Keeper;
 use super::lineage::Lineage;
+use super::primary::detector::{Detector, UNCONFIRMED};
 use super::raw::RawConnection;
 use super::scripts::{self, Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
@@ -55,7 +59,7 @@ use crate::sync::MutexExt;
 use crate::telemetry::FullServerLog;
 use crate::url::Address;
 
-/// Replaces a reply in a batch that too few replicas have acknowledged. The reason follows.
+/// Replaces a reply that a failover could undo, and that therefore does not count. The reason follows.
 pub const UNREPLICATED: &str = "unreplicated ";
 /// The lock script's reply while holders may still return.
 pub const CLOSED: &str = "closed";
@@ -70,6 +74,8 @@ pub enum ConnectionEvent {
     /// Another server has taken over from one that this client has used.
     PrimaryChanged(LostWrites),
     DataLost(DataLoss),
+    /// See [`Connection::possibly_lost`].
+    Unconfirmed,
 }
 
 /// Called on the supervisor's task, so it must not block.
@@ -128,8 +134,9 @@ pub struct Connection {
     has_refused_slot: Arc<AtomicBool>,
     history: Arc<ConnectionHistory>,
     lineage: Arc<Mutex<Lineage>>,
-    /// Only the main connection of a client with epochs has a gate.
+    /// Only the main connection of a client with epochs has a gate, and a detector.
     keeper: Option<Arc<Keeper>>,
+    detector: Option<Arc<Detector>>,
     redial: Arc<Redial>,
     full_server_log: Arc<FullServerLog>,
     replicas: u8,
@@ -179,6 +186,10 @@ impl Connection {
         let former_keeper = former.and_then(|it| it.keeper.as_deref());
         let keeper = (channel.is_some() && config.epochs.is_some())
             .then(|| Arc::new(former_keeper.map(Keeper::successor).unwrap_or_default()));
+        let detector = keeper.is_some().then(|| {
+            let inherited = former.and_then(|it| it.detector.as_deref()).map(Detector::successor);
+            Arc::new(inherited.unwrap_or_else(|| confirm::new_detector(&config)))
+        });
         let (sender, state) = watch::channel(Err(not_connected().at(&config.address)));
         let health_check_requested = Arc::new(Notify::new());
         let generation = Arc::<AtomicU64>::default();
@@ -191,6 +202,8 @@ impl Connection {
             history: history.clone(),
             loading: Mutex::new(loading),
             keeper: keeper.clone(),
+            detector: detector.clone(),
+            is_replaced: Notify::new(),
             redial: Arc::default(),
             lineage: Arc::new(Mutex::new(lineage)),
             is_cluster_down: AtomicBool::new(false),
@@ -211,6 +224,7 @@ impl Connection {
             history,
             lineage: supervisor.lineage.clone(),
             keeper,
+            detector,
             redial: supervisor.redial.clone(),
             full_server_log: config.full_server_log.clone(),
             replicas: config.replicas,
@@ -251,6 +265,9 @@ impl Connection {
         if call.access.is_some() && !socket.is_in_use.load(Relaxed) {
             socket.is_in_use.store(true, Relaxed);
         }
+        if pass.is_some() {
+            self.refresh_confirmation();
+        }
         let pins = call.access.is_some() && socket.config.eviction.pins_keys();
         let argument = pass.as_ref().map(|it| &*it.argument).or(pins.then_some(PINS_ONLY));
         if let Some(argument) = argument {
@@ -265,19 +282,28 @@ impl Connection {
         {
             keeper.on_refused(pass);
         }
-        reply
+        match reply {
+            Ok(lines) if pass.is_some() && !self.is_confirmed() => {
+                Ok(self.confirm_grants(&socket, lines).boxed().await)
+            }
+            reply => reply,
+        }
     }
 
-    /// Fails unless the server has its holders back, so that their absence means something.
+    /// Fails unless the server is the primary and has its holders back, so that their absence means
+    /// something.
     pub async fn wait_at_gate(&self) -> Result<()> {
         let Some(keeper) = &self.keeper else {
             return Ok(());
         };
-        self.wait_until_connected().await?;
+        let socket = self.wait_until_connected().await?;
         let recoveries = keeper.gate().recoveries();
-        match keeper.try_admit(Access::Rival, recoveries) {
-            Some(_) => Ok(()),
-            None => self.admit(keeper, Access::Rival, recoveries).await.map(drop),
+        if keeper.try_admit(Access::Rival, recoveries).is_none() {
+            self.admit(keeper, Access::Rival, recoveries).await?;
+        }
+        match self.is_confirmed() || self.confirm(&socket).await {
+            true => Ok(()),
+            false => Err(BackendError::transient(UNCONFIRMED).at(&socket.raw.address)),
         }
     }
 
@@ -414,6 +440,7 @@ impl Connection {
     /// Triggers a health check.
     pub fn check_health(&self) {
         self.redial.on_health_check_requested();
+        self.detector.iter().for_each(|detector| detector.on_demand());
         self.health_check_requested.notify_one();
         let Ok(socket) = self.state.borrow().clone() else {
             return;

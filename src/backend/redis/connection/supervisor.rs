@@ -10,17 +10,18 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster_state;
-use super::handshake::{self, Loading};
-use super::health::{Health, HealthCheck};
-use super::identity;
+use super::handshake::{self, Established, Loading};
+use super::health::{FAILING_OVER, Health, HealthCheck};
 use super::reauthenticate::keep_authenticated;
 use super::redial::Redial;
 use super::{ConnectionEvent, Listener, Socket, State};
+use super::{identity, name};
 use crate::backend::history::ConnectionHistory;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
@@ -28,9 +29,10 @@ use crate::backend::redis::epoch::keeper::Keeper;
 use crate::backend::redis::error::{CLUSTER_DOWN, SLOT_NOT_SERVED};
 use crate::backend::redis::eviction::PolicyWatch;
 use crate::backend::redis::lineage::{Lineage, Replication};
+use crate::backend::redis::primary::detector::Detector;
 use crate::backend::redis::raw::RawConnection;
 use crate::backend::redis::sentinel::Sentinels;
-use crate::protocol::{BackendError, Result};
+use crate::protocol::{BackendError, LostWrites, Result};
 use crate::sync::MutexExt;
 
 /// How often the server's role is checked, unless a check is requested sooner.
@@ -48,6 +50,9 @@ pub(super) struct Supervisor {
     pub loading: Mutex<Loading>,
     pub lineage: Arc<Mutex<Lineage>>,
     pub keeper: Option<Arc<Keeper>>,
+    pub detector: Option<Arc<Detector>>,
+    /// The URL's host name leads to another primary.
+    pub is_replaced: Notify,
     pub redial: Arc<Redial>,
     /// Whether the server is a cluster node that has refused all keys, and not recovered since.
     pub is_cluster_down: AtomicBool,
@@ -56,15 +61,17 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub async fn run(self, config: ServerConfig) {
-        let Discovery::Sentinel(sentinels) = &config.discovery else {
-            return self.keep_connected(None, &config).await;
+        let sentinels = match &config.discovery {
+            Discovery::Sentinel(sentinels) => Some(Sentinels::new(sentinels.clone())),
+            Discovery::Direct | Discovery::Cluster { .. } => None,
         };
-        let sentinels = Sentinels::new(sentinels.clone());
+        let sentinels = sentinels.as_ref();
         tokio::select! {
             // A report that has arrived must count before the next server is chosen.
             biased;
-            never = sentinels.follow_all() => match never {},
-            () = self.keep_connected(Some(&sentinels), &config) => {}
+            Some(never) = OptionFuture::from(sentinels.map(Sentinels::follow_all)) => match never {},
+            () = self.keep_connected(sentinels, &config) => {}
+            never = self.keep_confirmed(&config, sentinels) => match never {},
         }
     }
 
@@ -97,7 +104,7 @@ impl Supervisor {
         tokio::select! {
             error = self.serve(&config) => sentinels.explain(error.at(&config.address)),
             () = sentinels.wait_for_failover(&config.address, is_connected) => {
-                BackendError::transient("failing over to a new primary")
+                BackendError::transient(FAILING_OVER)
             }
         }
     }
@@ -110,13 +117,23 @@ impl Supervisor {
             handshake::establish(config, &self.redial, self.channel.as_deref(), loading).boxed();
         let mut established = match timeout(2 * CONNECT_TIMEOUT, handshake).await {
             Ok(Ok(established)) => established,
-            Ok(Err(error)) => return error,
+            Ok(Err(error)) => {
+                if let Some(detector) = self.detector.as_ref().filter(|_| grants_nothing(&error)) {
+                    detector.on_refused(&config.address.to_string());
+                }
+                return error;
+            }
             Err(_) => return BackendError::transient("connection timed out"),
         };
         if !self.history.has_connected()
             && let Err(refusal) = config.eviction.admit(&established.eviction_policy)
         {
             return refusal;
+        }
+        // Before the socket is published, so that its first write is remembered. A cluster node that is
+        // down may have been cut off, which its replicas show.
+        if let Some(lost) = self.record_handshake(config, &established, started_at) {
+            (self.listener)(ConnectionEvent::PrimaryChanged(lost));
         }
         if self.is_cluster_down.load(SeqCst) {
             let (raw, subscription) = (&established.connection, &mut established.subscription);
@@ -158,18 +175,9 @@ impl Supervisor {
         let check = HealthCheck {
             socket: &socket,
             lineage: lineage.filter(|_| established.replication != Replication::Hidden),
+            detector: self.detector.as_deref(),
         };
-        // Before the socket is published, so that its first write is remembered.
-        let lost = lineage.and_then(|lineage| {
-            let address = config.address.to_string();
-            lineage
-                .lock_unpoisoned()
-                .on_connected(&address, established.replication, started_at)
-        });
         self.publish_socket(&socket);
-        if let Some(lost) = lost {
-            (self.listener)(ConnectionEvent::PrimaryChanged(lost));
-        }
         let deliver = |message: Message| match self.keeper.as_ref().zip(node.as_ref()) {
             Some((keeper, node)) if message.channel == node.epochs.channel => {
                 node.on_announced(&message.payload);
@@ -180,6 +188,7 @@ impl Supervisor {
         let error = tokio::select! {
             error = receive(&mut established.subscription, deliver) => error,
             error = self.monitor_health(&socket, check) => error,
+            () = self.is_replaced.notified() => BackendError::transient(FAILING_OVER),
             error = self.follow_epochs(node.as_ref()) => error,
             never = self.follow_policy(&socket, policy) => match never {},
             never = keep_authenticated(&socket.raw, config) => match never {},
@@ -196,6 +205,40 @@ impl Supervisor {
         self.is_cluster_down.store(refusal == Some(CLUSTER_DOWN), SeqCst);
         self.has_refused_slot.fetch_or(refusal == Some(SLOT_NOT_SERVED), SeqCst);
         refusal.map_or(error, BackendError::transient)
+    }
+
+    /// Informs the lineage and the detector. `started_at` precedes the lookup of the host name.
+    fn record_handshake(
+        &self,
+        config: &ServerConfig,
+        established: &Established,
+        started_at: Instant,
+    ) -> Option<LostWrites> {
+        // An auxiliary connection would repeat the reports of the main one.
+        self.channel.as_ref()?;
+        let Established {
+            replication,
+            asked_at,
+            connection,
+            ..
+        } = established;
+        let mut lineage = self.lineage.lock_unpoisoned();
+        let lost = lineage.on_connected(&config.address.to_string(), replication, *asked_at);
+        // A cluster's seed can be a replica.
+        if let Some(detector) =
+            self.detector.as_ref().filter(|_| *replication != Replication::Replica)
+        {
+            let is_named = matches!(config.discovery, Discovery::Direct);
+            detector.on_connected(
+                lineage.report(replication),
+                *asked_at,
+                connection.round_trip_time(),
+            );
+            if is_named {
+                detector.on_confirmed(name::reached_at(started_at, connection));
+            }
+        }
+        lost
     }
 
     /// Keeps requests away from a node that would refuse them, and gives callers its reason.
@@ -293,14 +336,19 @@ impl Supervisor {
     }
 
     /// Drops the messages that arrive while the gate is not open. A handoff could have passed a holder
-    /// that has yet to return, and every waiter rechecks when the gate opens.
+    /// that has yet to return, and every waiter rechecks when the gate opens. Also marks those of a
+    /// server that is not confirmed as the primary.
     fn listener_behind_gate(&self) -> Listener {
         let (listener, keeper) = (self.listener.clone(), self.keeper.clone());
-        Arc::new(move |event| {
-            let is_open = keeper.as_ref().is_none_or(|it| it.gate().is_open());
-            if is_open || !matches!(event, ConnectionEvent::Message(_)) {
-                listener(event);
+        let detector = self.detector.clone();
+        Arc::new(move |mut event| {
+            if let ConnectionEvent::Message(message) = &mut event {
+                if keeper.as_ref().is_some_and(|it| !it.gate().is_open()) {
+                    return;
+                }
+                message.is_unconfirmed |= detector.as_ref().is_some_and(|it| !it.allows_grant());
             }
+            listener(event);
         })
     }
 
@@ -334,6 +382,11 @@ impl Supervisor {
             (self.listener)(ConnectionEvent::Disconnected);
         }
     }
+}
+
+/// Returns whether a failure to connect shows that the server is down or still loading its data.
+fn grants_nothing(error: &BackendError) -> bool {
+    error.is_connection_refused() || error.to_string().contains("LOADING")
 }
 
 /// Passes messages to `deliver` until the connection is lost.

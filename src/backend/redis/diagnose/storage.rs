@@ -38,6 +38,9 @@ pub async fn run(router: &Router, config: &ServerConfig) -> Vec<Check> {
                 check_memory(info, protection),
                 check_persistence(info, protection),
             ];
+            // A client with epochs also has the checks of a failover.
+            let replicas = (!protection.has_epochs).then(|| check_replicas(info));
+            let findings = findings.into_iter().chain(replicas);
             checks.extend(findings.map(|check| with_prefix(&prefix, check)));
         }
     }
@@ -103,6 +106,23 @@ fn check_persistence(info: &str, protection: Protection) -> Check {
              (keep the server down for the longest lease)"
                 .into(),
         )
+    }
+}
+
+/// For Redlock and the Redisson format, whose clients do not notice that a primary has been replaced.
+fn check_replicas(info: &str) -> Check {
+    // Redis reports this field only if min-replicas-to-write is set.
+    let requires_replicas = info_field(info, "min_slaves_good_slaves").is_some();
+    match info_field(info, "connected_slaves").and_then(|it| it.parse::<u32>().ok()) {
+        None | Some(0) => Check::Passed("replicas: none".into()),
+        Some(count @ 2..) if !requires_replicas => Check::Failed(format!(
+            "replicas: {count}, and after a failover a partitioned primary would keep granting \
+             locks to clients without the URL option `replicas` (set min-replicas-to-write to 1)"
+        )),
+        Some(count) => Check::Warning(format!(
+            "replicas: {count}; a failover can lose the most recent locks \
+             unless clients set the URL option `replicas`"
+        )),
     }
 }
 

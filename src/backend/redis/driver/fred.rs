@@ -265,10 +265,8 @@ impl Subscription {
             }
             () = &mut self.stranded => return None,
         };
-        Some(Message {
-            channel: message.channel.to_string(),
-            payload: message.value.into_string().unwrap_or_default(),
-        })
+        let payload = message.value.into_string().unwrap_or_default();
+        Some(Message::new(message.channel.to_string(), payload))
     }
 
     /// Returns the `CLUSTERDOWN` reply at which fred has closed the connection. The command that

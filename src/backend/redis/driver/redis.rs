@@ -162,7 +162,7 @@ impl Subscription {
                 PushKind::Message | PushKind::PMessage | PushKind::SMessage => {
                     let payload = from_redis_value(push.data.pop()?).unwrap_or_default();
                     let channel = from_redis_value(push.data.pop()?).unwrap_or_default();
-                    return Some(Message { channel, payload });
+                    return Some(Message::new(channel, payload));
                 }
                 PushKind::Disconnection => return None,
                 _ => {}

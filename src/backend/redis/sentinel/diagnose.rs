@@ -1,10 +1,12 @@
-//! Tells `lockwright doctor` which Sentinels the client cannot follow.
+//! Tells `lockwright doctor` which Sentinels the client cannot follow, and how soon they fail over.
 //!
 //! One Sentinel is enough to connect, so a fault in the others would first show during a failover.
 
+use std::time::Duration;
+
 use super::reader::ViewReader;
 use super::{FAILOVER_CHANNELS, add_context, within};
-use crate::backend::redis::config::{Discovery, ServerConfig};
+use crate::backend::redis::config::{Discovery, SentinelConfig, ServerConfig};
 use crate::backend::redis::driver::CONNECT_TIMEOUT;
 use crate::backend::redis::raw::RawConnection;
 use crate::protocol::Check;
@@ -24,6 +26,19 @@ pub async fn diagnose(discovery: &Discovery) -> Vec<Check> {
         ));
     }
     checks
+}
+
+/// Returns the lowest `down-after-milliseconds` of the Sentinels that tell it.
+pub async fn shortest_down_after(config: &SentinelConfig) -> Option<Duration> {
+    let read = async |sentinel| {
+        let (connection, _announcements) = RawConnection::connect(sentinel, &[]).await?;
+        ViewReader::new(&config.group)
+            .number(&connection, "down-after-milliseconds")
+            .await
+    };
+    let replies =
+        join_all(config.sentinels.iter().map(|it| within(2 * CONNECT_TIMEOUT, read(it)))).await;
+    replies.into_iter().flatten().flatten().min().map(Duration::from_millis)
 }
 
 async fn check(sentinel: &ServerConfig, group: &str) -> Check {

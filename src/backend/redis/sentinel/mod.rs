@@ -18,11 +18,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::agreement::AgreementLog;
-pub use self::diagnose::diagnose;
+pub use self::diagnose::{diagnose, shortest_down_after};
 use self::reader::ViewReader;
 use self::reports::{Reports, View};
 use super::config::{SentinelConfig, ServerConfig};
 use super::driver::CONNECT_TIMEOUT;
+use super::primary::authority::{Verdict, quorum};
 use super::raw::RawConnection;
 use crate::backend::credentials::{PasswordSource, TrailingWhitespace};
 use crate::protocol::{BackendError, Cause, Result};
@@ -44,6 +45,16 @@ pub struct Sentinels {
     config: SentinelConfig,
     reports: watch::Sender<Reports>,
     log: Mutex<AgreementLog>,
+    /// Makes each Sentinel's connection ask at once.
+    questions: watch::Sender<()>,
+    answers: watch::Sender<Vec<Option<Answer>>>,
+}
+
+/// A Sentinel's latest reply.
+#[derive(Clone)]
+struct Answer {
+    asked_at: Instant,
+    primary: String,
 }
 
 impl Sentinels {
@@ -51,6 +62,8 @@ impl Sentinels {
         let reports = watch::Sender::new(Reports::new(config.sentinels.len()));
         let log = Mutex::new(AgreementLog::new(&config));
         Self {
+            questions: watch::Sender::new(()),
+            answers: watch::Sender::new(vec![None; config.sentinels.len()]),
             config,
             reports,
             log,
@@ -92,25 +105,33 @@ impl Sentinels {
         }
     }
 
+    /// Asks every Sentinel, and returns once enough of them have named `primary`.
+    pub async fn confirm(&self, primary: &str) -> Verdict {
+        let asked_at = Instant::now();
+        self.questions.send_replace(());
+        let is_vote = |it: &&Answer| it.asked_at >= asked_at && it.primary == primary;
+        let has_quorum = |all: &Vec<Option<Answer>>| {
+            all.iter().flatten().filter(is_vote).count() >= quorum(all.len())
+        };
+        let _ = self.answers.subscribe().wait_for(has_quorum).await;
+        Verdict::Confirmed(asked_at)
+    }
+
     async fn wait_until(&self, condition: impl FnMut(&Reports) -> bool) {
         let _ = self.reports.subscribe().wait_for(condition).await;
     }
 
     async fn follow(&self, index: usize) -> Infallible {
         let sentinel = &self.config.sentinels[index];
-        let record = |reply| {
-            self.reports.send_modify(|reports| reports.record(index, reply));
-            self.log.lock_unpoisoned().check_sentinel(index, &self.reports.borrow());
-        };
         let mut backoff = sentinel.policy.backoff();
         let mut reader = ViewReader::new(&self.config.group);
         loop {
-            let Err(error) = poll(sentinel, &mut reader, |view| record(Ok(view))).await else {
+            let Err(error) = self.poll(index, &mut reader).await else {
                 backoff.reset();
                 continue;
             };
             reader.forget();
-            record(Err(add_context(error, sentinel)));
+            self.record(index, Err(add_context(error, sentinel)));
             // Nobody waits for this Sentinel while another one works.
             if self.reports.borrow().candidate().is_some() {
                 sleep(POLL_INTERVAL).await;
@@ -118,6 +139,40 @@ impl Sentinels {
                 backoff.wait().await;
             }
         }
+    }
+
+    /// Records a Sentinel's view repeatedly, for the lifetime of one connection.
+    async fn poll(&self, index: usize, reader: &mut ViewReader<'_>) -> Result<()> {
+        let connect = RawConnection::connect(&self.config.sentinels[index], FAILOVER_CHANNELS);
+        let (connection, mut announcements) = within(2 * CONNECT_TIMEOUT, connect).await?;
+        let (connected_at, mut questions) = (Instant::now(), self.questions.subscribe());
+        loop {
+            let asked_at = Instant::now();
+            if let Some(view) = reader.read(&connection).await? {
+                self.record(index, Ok(view));
+            }
+            let answer = reader.primary().map(|primary| Answer {
+                asked_at,
+                primary: primary.to_string(),
+            });
+            self.answers.send_modify(|answers| answers[index] = answer);
+            if connected_at.elapsed() >= CONNECTION_LIFETIME {
+                return Ok(());
+            }
+            tokio::select! {
+                announcement = timeout_at(reader.due_at(), announcements.next()) => {
+                    if let Ok(None) = announcement {
+                        return Err(BackendError::transient("connection lost"));
+                    }
+                }
+                _ = questions.changed() => {}
+            }
+        }
+    }
+
+    fn record(&self, index: usize, reply: Result<View>) {
+        self.reports.send_modify(|reports| reports.record(index, reply));
+        self.log.lock_unpoisoned().check_sentinel(index, &self.reports.borrow());
     }
 
     fn no_primary(&self) -> BackendError {
@@ -131,28 +186,6 @@ impl Sentinels {
         let sentinels = self.config.sentinels.iter();
         let addresses: Vec<_> = sentinels.map(|sentinel| sentinel.address.to_string()).collect();
         BackendError::transient(format!("no Sentinel responded: {}", addresses.join(", ")))
-    }
-}
-
-/// Reports a Sentinel's view repeatedly, for the lifetime of one connection.
-async fn poll(
-    sentinel: &ServerConfig,
-    reader: &mut ViewReader<'_>,
-    report: impl Fn(View),
-) -> Result<()> {
-    let connect = RawConnection::connect(sentinel, FAILOVER_CHANNELS);
-    let (connection, mut announcements) = within(2 * CONNECT_TIMEOUT, connect).await?;
-    let connected_at = Instant::now();
-    loop {
-        if let Some(view) = reader.read(&connection).await? {
-            report(view);
-        }
-        if connected_at.elapsed() >= CONNECTION_LIFETIME {
-            return Ok(());
-        }
-        if let Ok(None) = timeout_at(reader.due_at(), announcements.next()).await {
-            return Err(BackendError::transient("connection lost"));
-        }
     }
 }
 

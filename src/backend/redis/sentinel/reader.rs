@@ -36,6 +36,11 @@ impl<'a> ViewReader<'a> {
         self.due_at
     }
 
+    /// Returns the server that the latest reply has named.
+    pub fn primary(&self) -> Option<&Address> {
+        Some(&self.latest.as_ref()?.address)
+    }
+
     /// Discards the view of a Sentinel that may have restarted.
     pub fn forget(&mut self) {
         self.latest = None;
@@ -69,7 +74,7 @@ impl<'a> ViewReader<'a> {
         }
         let (before, epoch, after) = join3(
             self.address(sentinel),
-            self.epoch(sentinel),
+            self.number(sentinel, "config-epoch"),
             self.address(sentinel),
         )
         .await;
@@ -79,9 +84,10 @@ impl<'a> ViewReader<'a> {
         Ok(View { address, epoch })
     }
 
-    async fn epoch(&self, sentinel: &RawConnection) -> Result<Option<u64>> {
+    /// Reads a field of the long reply.
+    pub async fn number(&self, sentinel: &RawConnection, name: &str) -> Result<Option<u64>> {
         let fields = sentinel.send(&["SENTINEL", "MASTER", self.group]).await?;
-        let field = fields.chunks_exact(2).find(|field| field[0] == "config-epoch");
+        let field = fields.chunks_exact(2).find(|field| field[0] == name);
         Ok(field.and_then(|field| field[1].parse().ok()))
     }
 

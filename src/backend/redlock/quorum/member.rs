@@ -108,6 +108,7 @@ async fn forward_events(
             | Event::Contended { .. }
             | Event::PrimaryChanged(_)
             | Event::DataLost(_)
+            | Event::Unconfirmed
             | Event::Unreachable
             | Event::Disconnected => event,
         };

@@ -48,11 +48,7 @@ impl ServerInfo<'_> {
     }
 
     fn check_all(&self, requested_at: SystemTime) -> Vec<Finding> {
-        vec![
-            self.version(),
-            self.check_replication(),
-            self.check_clock(requested_at),
-        ]
+        vec![self.version(), self.check_clock(requested_at)]
     }
 
     fn version(&self) -> Finding {
@@ -63,22 +59,6 @@ impl ServerInfo<'_> {
                 self.field("redis_version").unwrap_or_default()
             ),
         })
-    }
-
-    fn check_replication(&self) -> Finding {
-        // Redis reports this field only if min-replicas-to-write is set.
-        let requires_replicas = self.field("min_slaves_good_slaves").is_some();
-        match self.nonzero("connected_slaves") {
-            None => Finding::pass("replicas: none"),
-            Some(count @ 2..) if !requires_replicas => Finding::fail(format!(
-                "replicas: {count}, and after a failover a partitioned primary would keep granting \
-                 locks to clients without the URL option `replicas` (set min-replicas-to-write to 1)"
-            )),
-            Some(count) => Finding::warn(format!(
-                "replicas: {count}; a failover can lose the most recent locks \
-                 unless clients set the URL option `replicas`"
-            )),
-        }
     }
 
     fn check_clock(&self, requested_at: SystemTime) -> Finding {

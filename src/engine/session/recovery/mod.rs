@@ -126,6 +126,19 @@ pub(super) fn start(session: &Arc<Session>, loss: DataLoss) {
     session.tasks.spawn(restore(session.clone(), tickets, records, loss));
 }
 
+/// Ends or shortens those of these holds that a new primary could lack, before that primary grants
+/// anything.
+pub(super) fn fall_back(backend: &dyn Backend, tickets: Vec<Arc<Ticket>>) {
+    for ticket in tickets {
+        match backend.possibly_lost(&ticket.request.lock) {
+            // Its next lookup confirms it, as after a disconnect.
+            Some(_) if ticket.is_idle_entry() => ticket.on_disconnected(),
+            Some(lost) => ticket.fall_back(lost),
+            None => {}
+        }
+    }
+}
+
 async fn restore(
     session: Arc<Session>,
     holds: Vec<Arc<Ticket>>,

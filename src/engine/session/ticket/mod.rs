@@ -12,6 +12,7 @@
 //! | `Waiting` | `Granted` event | `Held`, with the handoff lease if half of it is left |
 //! | `Waiting`, `Held` | `Granted` reply | `Held`, with the full lease |
 //! | `Held` | renewal before expiry | `Held`, extended |
+//! | `Held` | its primary stays unconfirmed | `Held`, but shortened or expired |
 //! | `Held` | `Queued` reply | `Waiting`: the handoff lease expired unused |
 //! | `Held`, idle | `NotHeld` reply, reconnect | `Held` but expired: the next task repeats the request |
 //! | `Held`, in use | `NotHeld` reply | `Ended`: the lock is lost |
@@ -30,7 +31,7 @@
 //! | Field | Who | When, and through | Rule |
 //! |---|---|---|---|
 //! | `phase` | Acquirer | On a reply: `on_queued`, `on_granted` | `Ended` is final |
-//! | | Events | `on_handoff`; `mark_unconfirmed` expires an idle hold | |
+//! | | Events | `on_handoff`; `mark_unconfirmed` expires an idle hold; `fall_back` shortens any | |
 //! | | Renewer | On its reply: `on_renewed`, `on_not_held` | |
 //! | | Any release or shutdown, or the `OwnedTicket` when it is kept or disowned | `end`, `abandon`, `begin_keep`, `on_finished` | |
 //! | `user` | Acquirer | `begin_use`, also for a spare permit | A waiting ticket gains none |
@@ -47,7 +48,7 @@
 //! | `needs_revalidation` | Events | Set with `unconfirmed_at`, for a cache's hold | Implies `unconfirmed_at` |
 //! | | Renewer | `on_renewed` clears it, if that renewal was sent afterwards | |
 //! | `not_held_at` | Renewer | `on_not_held` | Only rises |
-//! | | Events | `on_data_lost` | |
+//! | | Events | `on_data_lost`, `fall_back` | |
 //! | `loss` | Whichever detects it first | `on_not_held`, `end`, `end_use`, `report_loss` | Never cleared |
 //! | `round_trip` | Acquirer | `on_queued`, `on_granted` | |
 //! | `is_shortened` | Acquirer, renewer | `on_granted`, `on_renewed`, for a volume lease | Never cleared |

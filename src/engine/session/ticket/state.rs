@@ -59,6 +59,21 @@ pub struct Lease {
     /// A third of a lease after the backend last confirmed the hold. No task starts using it later.
     pub fresh_until: Instant,
     pub expires_at: Instant,
+    pub fallback: Fallback,
+}
+
+/// What is left of a lease if the backend loses its latest extension.
+#[derive(Clone, Copy, Debug)]
+pub enum Fallback {
+    /// It has not been renewed.
+    Nothing,
+    /// The lease as it was before the latest renewal.
+    Earlier {
+        fresh_until: Instant,
+        expires_at: Instant,
+    },
+    /// The lease has fallen back, and has not been renewed since.
+    Taken,
 }
 
 /// What a hold is in use for. Only such holds are renewed, or reported as lost.
@@ -131,6 +146,10 @@ impl TicketState {
         }
     }
 
+    pub fn reject_earlier_grants(&mut self, now: Instant) {
+        self.not_held_at = self.not_held_at.max(Some(now));
+    }
+
     pub fn mark_wanted(&mut self, now: Instant) {
         self.is_contended = true;
         // The backend sends the same event to a queued ticket, to check that its client is alive.
@@ -190,6 +209,8 @@ impl TicketState {
             None
         } else if self.deadline.is_some_and(|deadline| deadline < lease.expires_at) {
             Some(LossReason::MaxHold)
+        } else if matches!(lease.fallback, Fallback::Taken) {
+            Some(LossReason::Unconfirmed)
         } else {
             Some(LossReason::Expired)
         }

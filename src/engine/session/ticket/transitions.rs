@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::state::{Lease, Phase, User, expiry};
+use super::state::{Fallback, Lease, Phase, TicketState, User, expiry};
 use super::{EARLY_LOSSES, Ticket};
 use crate::error::LossReason;
-use crate::protocol::Grant;
+use crate::protocol::{Grant, LostWrites};
 use crate::sync::atomic::Ordering::SeqCst;
 
 /// What the backend causes.
@@ -65,6 +65,7 @@ impl Ticket {
                     acquired_at: now,
                     fresh_until: now + self.request.lease / 3,
                     expires_at,
+                    fallback: Fallback::Nothing,
                 });
             }
         });
@@ -81,6 +82,7 @@ impl Ticket {
                     acquired_at: now,
                     fresh_until: now + self.request.lease / 3,
                     expires_at: expiry(sent_at, grant.lease),
+                    fallback: Fallback::Nothing,
                 });
             }
         });
@@ -95,6 +97,10 @@ impl Ticket {
             if state.is_held(now)
                 && let Phase::Held(lease) = &mut state.phase
             {
+                lease.fallback = Fallback::Earlier {
+                    fresh_until: lease.fresh_until,
+                    expires_at: lease.expires_at,
+                };
                 lease.expires_at = lease.expires_at.max(expiry(sent_at, grant.lease));
                 lease.fresh_until = now + self.request.lease / 3;
                 state.needs_revalidation &= state.unconfirmed_at > Some(sent_at);
@@ -125,6 +131,41 @@ impl Ticket {
             self.report_loss(reason);
             self.notify_observer();
         }
+    }
+
+    /// Takes back the grant and the renewals that a new primary could lack. The hold then lasts as long
+    /// as the lease that the replicas have, or ends at once.
+    pub fn fall_back(&self, lost: LostWrites) {
+        // Its work has ended in time, and the backend tells whether it had the hold.
+        if self.is_finishing() {
+            return;
+        }
+        self.update(|state, now| {
+            let is_held = state.is_held(now);
+            let lease = match &mut state.phase {
+                Phase::Held(lease) if is_held => lease,
+                // Its grant may have arrived, for a future that has yet to be polled.
+                Phase::Waiting { .. } => return state.reject_earlier_grants(now),
+                _ => return,
+            };
+            // `lost` is measured with tokio's clock.
+            let is_lost = |fresh_until: Instant| {
+                let age = now + self.request.lease / 3 - fresh_until;
+                Instant::now().checked_sub(age).is_none_or(|arrival| lost.includes(arrival))
+            };
+            if !is_lost(lease.fresh_until) {
+                return;
+            }
+            (lease.fresh_until, lease.expires_at) = match lease.fallback {
+                Fallback::Earlier {
+                    fresh_until,
+                    expires_at,
+                } if !is_lost(fresh_until) => (fresh_until, expires_at.min(lease.expires_at)),
+                _ => (now, now),
+            };
+            lease.fallback = Fallback::Taken;
+            EARLY_LOSSES.fetch_add(1, SeqCst);
+        });
     }
 
     /// The backend had the hold until its `Finish`, so a lease that has ended since is no loss.
@@ -162,7 +203,7 @@ impl Ticket {
     /// The server may have lost its data. Only a hold that is in use by now can be reclaimed, so any
     /// other grant has to be requested again, even one whose reply has yet to be applied.
     pub fn on_data_lost(&self) {
-        self.update_silently(|state, now| state.not_held_at = state.not_held_at.max(Some(now)));
+        self.update_silently(TicketState::reject_earlier_grants);
         // The next grant of a waiter says whether it is contended.
         if !self.is_waiting() {
             self.on_disconnected();

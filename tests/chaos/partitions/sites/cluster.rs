@@ -1,7 +1,5 @@
 //! A Redis Cluster of three shards with one replica each.
 
-use std::time::Duration;
-
 use fastrand::Rng;
 
 use super::redis::{self, PORT, has_replicas, is_primary, ok};
@@ -13,38 +11,30 @@ use crate::workload;
 const SHARDS: usize = 3;
 const SLOTS: usize = 16384;
 
-/// A node checks its peers ten times a second, and pings each only every half node timeout.
-fn time_to_stop(node_timeout: Duration) -> Duration {
-    node_timeout * 3 / 2 + Duration::from_secs(1)
-}
-
 pub struct Cluster {
     /// The primaries at the start, followed by their replicas. The first shard has the staged locks.
     hosts: Vec<Host>,
     /// The URL option.
     replicas: u8,
-    node_timeout: Duration,
     _processes: Vec<Process>,
 }
 
 impl Cluster {
     pub async fn with_replicas() -> Self {
-        Self::start(1, Duration::from_secs(3)).await
+        Self::start(1).await
     }
 
-    /// As with the default settings, the node timeout exceeds the lease of a cache.
-    pub async fn unprotected() -> Self {
-        Self::start(0, Duration::from_secs(5)).await
+    pub async fn with_default_url() -> Self {
+        Self::start(0).await
     }
 
-    async fn start(replicas: u8, node_timeout: Duration) -> Self {
+    async fn start(replicas: u8) -> Self {
         let hosts: Vec<_> = (0..2 * SHARDS).map(Host::server).collect();
         let mut processes = Vec::new();
         for (index, &host) in hosts.iter().enumerate() {
             let settings = format!(
-                "cluster-enabled yes\ncluster-node-timeout {}\ncluster-require-full-coverage no\n\
+                "cluster-enabled yes\ncluster-node-timeout 3000\ncluster-require-full-coverage no\n\
                  cluster-announce-ip {}",
-                node_timeout.as_millis(),
                 host.address()
             );
             processes.push(redis::start_server(host, &settings).await);
@@ -59,7 +49,6 @@ impl Cluster {
         let site = Self {
             hosts,
             replicas,
-            node_timeout,
             _processes: processes,
         };
         wait_until("the nodes to meet", async || site.has_healthy_nodes()).await;
@@ -113,7 +102,10 @@ fn assign_slots(primaries: &[Host]) {
 impl Site for Cluster {
     fn url(&self) -> String {
         let seeds = host_list(&self.hosts, PORT);
-        format!("redis-cluster://{seeds}?replicas={}", self.replicas)
+        match self.replicas {
+            0 => format!("redis-cluster://{seeds}"),
+            count => format!("redis-cluster://{seeds}?replicas={count}"),
+        }
     }
 
     fn primary(&self) -> Host {
@@ -137,11 +129,11 @@ impl Site for Cluster {
     }
 
     fn promise(&self, _: &Sides, timeline: &Timeline) -> Promise {
-        let window = timeline.split_brain(Some(time_to_stop(self.node_timeout)));
         Promise {
             // The new primary needs the old one as its replica.
             serves_far_side: self.replicas == 0,
-            window: window.filter(|_| self.replicas == 0),
+            window: None,
+            lost_records: timeline.lost_records().filter(|_| self.replicas == 0),
         }
     }
 }

@@ -12,6 +12,7 @@ pub mod sentinel;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub mod sql;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -27,6 +28,9 @@ pub const REACTION: Duration = Duration::from_secs(5);
 
 /// What was granted this shortly before a partition may not have been replicated.
 const REPLICATION_LAG: Duration = Duration::from_secs(1);
+
+/// How long a Redis primary that has been replaced can still grant locks.
+const CONFIRMED_FOR: Duration = Duration::from_secs(4);
 
 pub trait Site {
     const WORKLOAD: Workload = Workload::FULL;
@@ -57,6 +61,8 @@ pub struct Promise {
     pub serves_far_side: bool,
     /// When the guarantees do not hold.
     pub window: Option<SplitBrain>,
+    /// When a completed slot may be forgotten, although all other guarantees hold.
+    pub lost_records: Option<Range<Timestamp>>,
 }
 
 /// The course of one partition.
@@ -64,8 +70,6 @@ pub struct Timeline {
     pub shape: Shape,
     /// Before the first cut.
     pub began: Timestamp,
-    /// After the last cut. A link that flaps has several.
-    pub cut: Timestamp,
     /// Unless the partition was healed first.
     pub failover: Option<Timestamp>,
     pub healed: Timestamp,
@@ -80,7 +84,6 @@ impl Timeline {
         Self {
             shape,
             began,
-            cut,
             failover: None,
             healed: cut,
             repaired: cut,
@@ -88,27 +91,26 @@ impl Timeline {
         }
     }
 
-    /// Returns the window of a primary that grants locks for up to `limit` after it was cut off.
-    fn split_brain(&self, limit: Option<Duration>) -> Option<SplitBrain> {
+    /// Returns when a client that was cut off with a Redis primary can have completed a slot. Behind a
+    /// name, new connections confirm that primary until the failover.
+    fn lost_records(&self) -> Option<Range<Timestamp>> {
+        let end = self.failover.unwrap_or(self.healed) + CONFIRMED_FOR;
+        (self.has_new_primary && self.shape != Shape::Bridge)
+            .then(|| self.began - REPLICATION_LAG..end)
+    }
+
+    /// Returns the window of a primary that grants locks until its clients reach the new one.
+    fn split_brain(&self) -> Option<SplitBrain> {
         let reachable = match self.failover {
             Some(failover) if self.shape == Shape::Bridge => failover,
             Some(_) => self.healed,
             // An election that was under way has ended after the heal.
             None => self.repaired,
         };
-        self.split_brain_until(reachable, limit)
-    }
-
-    /// The same, if clients can reach the new primary from that time on.
-    fn split_brain_until(
-        &self,
-        reachable: Timestamp,
-        limit: Option<Duration>,
-    ) -> Option<SplitBrain> {
-        let (start, moved) = (self.began - REPLICATION_LAG, reachable + REACTION);
+        let window = self.began - REPLICATION_LAG..reachable + REACTION;
         self.has_new_primary.then(|| SplitBrain {
-            grants: start..limit.map_or(moved, |limit| moved.min(self.cut + limit)),
-            stale_reads: start..moved,
+            grants: window.clone(),
+            stale_reads: window,
         })
     }
 }

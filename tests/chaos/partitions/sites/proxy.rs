@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::redis::{self, PORT, has_replicas};
 use super::{Promise, Site, Timeline};
 use crate::partitions::host::{Host, Process, wait_until};
-use crate::partitions::plan::{Shape, Sides};
+use crate::partitions::plan::Sides;
 use crate::{LEASE, WORKERS};
 
 const SERVERS: [Host; 2] = [Host::server(0), Host::server(1)];
@@ -91,10 +91,10 @@ impl Site for Proxy {
     }
 
     fn promise(&self, _: &Sides, timeline: &Timeline) -> Promise {
-        // A client that reaches the old primary stays there until its demotion.
         Promise {
-            serves_far_side: timeline.shape != Shape::Bridge,
-            window: timeline.split_brain_until(timeline.repaired, None),
+            serves_far_side: true,
+            window: None,
+            lost_records: timeline.lost_records(),
         }
     }
 }

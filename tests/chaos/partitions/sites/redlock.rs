@@ -67,6 +67,7 @@ impl Site for Redlock {
         Promise {
             serves_far_side: true,
             window: None,
+            lost_records: None,
         }
     }
 }

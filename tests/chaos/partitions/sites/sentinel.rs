@@ -1,7 +1,5 @@
 //! A Redis primary, its replicas and three Sentinels. A server is cut off together with one Sentinel.
 
-use std::time::Duration;
-
 use fastrand::Rng;
 
 use super::redis::{self, PORT, SENTINEL_PORT, call, has_replicas, is_primary};
@@ -12,12 +10,6 @@ use crate::partitions::plan::Sides;
 const SERVERS: [Host; 3] = [Host::server(0), Host::server(1), Host::server(2)];
 const SENTINELS: [Host; 3] = [Host::server(3), Host::server(4), Host::server(5)];
 
-/// `min-replicas-max-lag`. It exceeds the time of a failover, as the default does.
-const MAX_LAG: Duration = Duration::from_secs(5);
-
-/// Redis counts the lag in whole seconds, and checks it once a second.
-const LAG_RESOLUTION: Duration = Duration::from_secs(2);
-
 /// A row of the manual's table.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Protection {
@@ -25,8 +17,9 @@ pub enum Protection {
     EveryReplica,
     /// `replicas=1` with two replicas.
     SomeReplicas,
-    /// `min-replicas-to-write 1` with two replicas.
-    MinReplicas,
+    /// No option, with two replicas.
+    Default,
+    /// The same for a user who may not run `INFO`, and so cannot see them.
     None,
 }
 
@@ -43,12 +36,9 @@ impl Sentinel {
             _ => &SERVERS[..],
         };
         let primary = format!("{} {PORT}", SERVERS[0].address());
-        let minimum = u8::from(protection == Protection::MinReplicas);
-        let lag = MAX_LAG.as_secs();
         let mut processes = Vec::new();
         for &host in servers {
-            let mut settings =
-                format!("min-replicas-to-write {minimum}\nmin-replicas-max-lag {lag}");
+            let mut settings = "user blind on >blind ~* &* +@all -info".to_owned();
             if host != SERVERS[0] {
                 settings += &format!("\nreplicaof {primary}");
             }
@@ -99,12 +89,13 @@ impl Sentinel {
 
 impl Site for Sentinel {
     fn url(&self) -> String {
-        let option = match self.protection {
-            Protection::EveryReplica | Protection::SomeReplicas => "?replicas=1",
-            Protection::MinReplicas | Protection::None => "",
+        let (user, option) = match self.protection {
+            Protection::EveryReplica | Protection::SomeReplicas => ("", "?replicas=1"),
+            Protection::Default => ("", ""),
+            Protection::None => ("blind:blind@", ""),
         };
         let sentinels = host_list(&SENTINELS, SENTINEL_PORT);
-        format!("redis-sentinel://{sentinels}/main{option}")
+        format!("redis-sentinel://{user}{sentinels}/main{option}")
     }
 
     fn primary(&self) -> Host {
@@ -143,11 +134,11 @@ impl Site for Sentinel {
         Promise {
             // With `replicas`, the new primary needs a replica too.
             serves_far_side: servers(&sides.far) > 1,
-            window: match self.protection {
+            window: timeline.split_brain().filter(|_| self.protection == Protection::None),
+            lost_records: match self.protection {
                 Protection::EveryReplica => None,
                 Protection::SomeReplicas if servers(&sides.near) == 1 => None,
-                Protection::MinReplicas => timeline.split_brain(Some(MAX_LAG + LAG_RESOLUTION)),
-                Protection::SomeReplicas | Protection::None => timeline.split_brain(None),
+                _ => timeline.lost_records(),
             },
         }
     }

@@ -82,6 +82,7 @@ impl<D: Database> Site for Pair<D> {
             // A client that reaches both servers can stay with the old one until that is stopped.
             serves_far_side: timeline.shape != Shape::Bridge,
             window: None,
+            lost_records: None,
         }
     }
 }

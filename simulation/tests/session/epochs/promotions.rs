@@ -1,0 +1,170 @@
+//! Fixed cases of a holder whose server has a replica. Each runs at every phase of the health checks and
+//! of the replica's acknowledgements.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::scenarios::{Site, lock};
+use super::{Hosting, LinkEnd};
+use crate::error::{LockError, LossReason};
+use crate::locks::Guard;
+use crate::primary::standing::Chooser;
+use crate::protocol::Kind;
+use crate::protocol::timing::{GATE, MIN_PROMOTION_DELAY};
+use crate::{MILLI, SECOND, up_to};
+
+const PHASES: u64 = 40;
+
+struct Holds {
+    /// The replica has it.
+    old: Guard,
+    young: Guard,
+}
+
+impl Site {
+    fn replicated(chooser: Chooser, seed: u64) -> Self {
+        let hosting = Hosting {
+            replica: Some(chooser),
+            ..Hosting::default()
+        };
+        Self::hosted(hosting, seed)
+    }
+
+    async fn acquire(&self, name: &str) -> Result<Guard, LockError> {
+        lock(&self.holder, Kind::Exclusive, name).lock().await
+    }
+
+    /// The old hold has just been renewed in some of the phases.
+    async fn hold(&self) -> Holds {
+        let old = self.acquire("old").await.unwrap();
+        sleep(8 * SECOND + up_to(4 * SECOND)).await;
+        let young = self.acquire("young").await.unwrap();
+        sleep(up_to(700 * MILLI)).await;
+        Holds { old, young }
+    }
+
+    fn cut_off_authority(&self) {
+        self.node.connection("holder").set_reaches_authority(false);
+    }
+
+    async fn stall(&self, length: Duration) {
+        self.node.cut_off("holder");
+        sleep(length).await;
+        self.node.reconnect(&self.node.connection("holder"));
+        sleep(3 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stall_of_five_seconds_loses_no_hold() {
+    for seed in 0..PHASES {
+        let site = Site::replicated(Chooser::Name, seed);
+        if seed % 2 == 0 {
+            site.node.end_link(LinkEnd::Closed);
+        }
+        let Holds { old, young } = site.hold().await;
+        site.cut_off_authority();
+        let connection = site.node.connection("holder");
+        let restore_authority = async {
+            sleep(5 * SECOND).await;
+            connection.set_reaches_authority(true);
+        };
+        tokio::join!(site.stall(5 * SECOND), restore_authority);
+        assert!(old.is_held() && young.is_held(), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_stall_loses_no_hold_while_the_authority_names_the_server() {
+    for seed in 0..PHASES {
+        let site = Site::replicated(Chooser::Voters, seed);
+        let Holds { old, young } = site.hold().await;
+        site.stall(15 * SECOND).await;
+        assert!(old.is_held() && young.is_held(), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_stall_behind_a_name_ends_only_what_the_replica_may_lack() {
+    for seed in 0..PHASES {
+        let site = Site::replicated(Chooser::Name, seed);
+        let Holds { old, young } = site.hold().await;
+        site.node.end_link(LinkEnd::Silent(Instant::now() - SECOND));
+        site.cut_off_authority();
+        site.node.cut_off("holder");
+        let ended = timeout(MIN_PROMOTION_DELAY + GATE, young.lost()).await;
+        assert!(ended.is_ok() && old.is_held(), "seed {seed}");
+        assert_eq!(young.loss_reason(), Some(LossReason::Unconfirmed));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holds_on_a_primary_that_is_cut_off_end_before_the_replica_would_drop_them() {
+    for seed in 0..PHASES {
+        let site = Site::replicated(Chooser::Voters, seed);
+        let Holds { old, young } = site.hold().await;
+        let (cut_at, replicated) = (Instant::now(), old.remaining());
+        site.node.end_link(LinkEnd::Silent(cut_at));
+        site.cut_off_authority();
+        let latest = site.acquire("latest").await.unwrap();
+        sleep(MIN_PROMOTION_DELAY + GATE - cut_at.elapsed()).await;
+        assert!(!latest.is_held() && old.is_held(), "seed {seed}");
+        assert!(
+            old.remaining() + cut_at.elapsed() <= replicated,
+            "seed {seed}"
+        );
+        let error = site.acquire("refused").await.unwrap_err();
+        assert!(
+            error.to_string().contains("no longer be the primary"),
+            "{error}"
+        );
+        drop(young);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn primary_without_its_replica_keeps_working_and_is_soon_left_alone() {
+    let site = Site::replicated(Chooser::Name, 0);
+    let Holds { old, young } = site.hold().await;
+    let questions = || site.node.connection("holder").questions.load(Relaxed);
+    assert_eq!(questions(), 0);
+    site.node.end_link(LinkEnd::Closed);
+    sleep(130 * SECOND).await;
+    let asked = questions();
+    assert!((55..=62).contains(&asked), "{asked}");
+    site.cut_off_authority();
+    sleep(100 * SECOND).await;
+    let _guard = site.acquire("more").await.unwrap();
+    assert!(old.is_held() && young.is_held());
+    assert_eq!(questions(), asked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_client_checks_at_most_twice_a_second_and_never_waits_for_that() {
+    let site = Site::replicated(Chooser::Name, 0);
+    let connection = site.node.connection("holder");
+    let round_trip = 100 * MILLI;
+    *connection.round_trip.lock().unwrap() = round_trip;
+    let (held, started) = (site.acquire("held").await.unwrap(), Instant::now());
+    for number in 0..300 {
+        let asked_at = Instant::now();
+        let _guard = site.acquire(&number.to_string()).await.unwrap();
+        assert!(asked_at.elapsed() < round_trip * 3 / 2);
+    }
+    let checks = connection.checks.load(Relaxed);
+    assert!(
+        checks as f64 <= 2.0 * started.elapsed().as_secs_f64().ceil(),
+        "{checks}"
+    );
+
+    held.unlock().await.unwrap();
+    sleep(2 * SECOND).await;
+    let checks = connection.checks.load(Relaxed);
+    sleep(60 * SECOND).await;
+    assert_eq!(connection.checks.load(Relaxed), checks);
+    let asked_at = Instant::now();
+    let _guard = site.acquire("after a pause").await.unwrap();
+    assert!(asked_at.elapsed() < round_trip * 3 / 2);
+}

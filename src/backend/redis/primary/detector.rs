@@ -1,0 +1,221 @@
+//! Keeps a [`Standing`] informed, asks the authority when it says so, and makes grants wait for it.
+//!
+//! This file imports only `protocol` and its siblings, because the simulation includes it by path.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::authority::{Authority, Verdict};
+use super::standing::{Primary, Report, Standing};
+use crate::protocol::LostWrites;
+
+/// How long a grant waits for a confirmation, and half of what the authority has for its answer. Both
+/// grow with the round trip.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(400);
+
+/// The error for a grant that does not count.
+pub const UNCONFIRMED: &str = "the server may no longer be the primary: a replica is not \
+     acknowledging it, and nothing else confirms it";
+
+/// The standing of one connection's primary, through all its sockets.
+pub struct Detector {
+    state: Mutex<State>,
+    /// Spares a server without replicas the mutex and the clock.
+    is_needed: AtomicBool,
+    /// Wakes grants in the order in which they came.
+    changed: Notify,
+}
+
+#[derive(Clone)]
+struct State {
+    standing: Standing,
+    round_trip: Duration,
+}
+
+impl Detector {
+    pub fn new(standing: Standing) -> Self {
+        Self::with_state(State {
+            standing,
+            round_trip: Duration::ZERO,
+        })
+    }
+
+    /// Returns the detector for the cluster node that has replaced this one. Until that replies, the
+    /// holds still depend on the former primary.
+    pub fn successor(&self) -> Self {
+        Self::with_state(self.state().clone())
+    }
+
+    fn with_state(state: State) -> Self {
+        Self {
+            is_needed: AtomicBool::new(state.standing.primary().is_some()),
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        }
+    }
+
+    pub fn allows_grant(&self) -> bool {
+        !self.is_needed.load(Relaxed) || self.state().standing.allows_grant(Instant::now())
+    }
+
+    pub fn is_doubted(&self) -> bool {
+        self.state().standing.is_doubted(Instant::now())
+    }
+
+    pub fn possibly_lost(&self) -> Option<LostWrites> {
+        self.state().standing.possibly_lost()
+    }
+
+    /// Must precede each lock request. Returns whether a health check has to accompany it.
+    pub fn on_request(&self) -> bool {
+        let is_due =
+            self.is_needed.load(Relaxed) && self.state().standing.needs_refresh(Instant::now());
+        if is_due {
+            self.on_demand();
+        }
+        is_due
+    }
+
+    /// Must precede each health check that a holder requests.
+    pub fn on_demand(&self) {
+        self.update(|standing| standing.on_demand(Instant::now()));
+    }
+
+    /// Waits briefly for a confirmation, and returns whether grants count. A health check must have been
+    /// requested.
+    pub async fn confirm(&self) -> bool {
+        let deadline = Instant::now() + CONFIRMATION_TIMEOUT + 2 * self.state().round_trip;
+        loop {
+            // Created before the check, so that no change is missed.
+            let changed = self.changed.notified();
+            if self.allows_grant() {
+                return true;
+            }
+            if timeout_at(deadline, changed).await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    /// Records a handshake. `report` is `None` if the server has no stream.
+    pub fn on_connected(&self, report: Option<Report>, asked_at: Instant, round_trip: Duration) {
+        self.state().round_trip = round_trip;
+        self.update(|standing| {
+            standing.on_answered(Instant::now());
+            apply(standing, report, asked_at);
+        });
+    }
+
+    /// Records a health check. Returns `false` if its reply cannot be trusted, and it has to be repeated.
+    pub fn on_checked(&self, report: Option<Report>, asked_at: Instant) -> bool {
+        let is_late = asked_at.elapsed() > 2 * self.state().round_trip + Duration::from_millis(100);
+        self.update(|standing| {
+            let has_woken = standing.on_answered(Instant::now());
+            let is_credible = !(has_woken && is_late) || standing.primary().is_none();
+            if is_credible {
+                apply(standing, report, asked_at);
+            }
+            is_credible
+        })
+    }
+
+    /// The authority has named the current server.
+    pub fn on_confirmed(&self, asked_at: Instant) {
+        self.update(|standing| standing.on_confirmed(asked_at));
+    }
+
+    /// Nothing listens at this address.
+    pub fn on_refused(&self, address: &str) {
+        self.update(|standing| standing.on_refused(address, Instant::now()));
+    }
+
+    /// Runs for as long as the connection does, whether or not it has a socket.
+    pub async fn run(&self, authority: &impl Authority) -> Infallible {
+        tokio::select! {
+            biased;
+            never = self.keep_asking(authority) => never,
+            never = self.watch_for_lapse(authority) => never,
+        }
+    }
+
+    async fn keep_asking(&self, authority: &impl Authority) -> Infallible {
+        loop {
+            let primary = self.until(|state, now| state.standing.ask_at(now)).await;
+            let (asked_at, round_trip) = (Instant::now(), self.state().round_trip);
+            let limit = 2 * CONFIRMATION_TIMEOUT + 6 * round_trip;
+            let verdict = timeout(limit, authority.ask(&primary)).await;
+            // The client may have moved meanwhile.
+            if self.state().standing.primary() != Some(&primary) {
+                continue;
+            }
+            match verdict {
+                Ok(Verdict::Confirmed(at)) => {
+                    self.on_confirmed(at);
+                    continue;
+                }
+                Ok(Verdict::Replaced) => {
+                    self.update(|standing| standing.on_replaced(Instant::now()));
+                    authority.on_replaced();
+                }
+                Ok(Verdict::Unknown) | Err(_) => {
+                    self.update(|standing| standing.on_unanswered(Instant::now()));
+                }
+            }
+            sleep(RETRY_DELAY.saturating_sub(asked_at.elapsed())).await;
+        }
+    }
+
+    async fn watch_for_lapse(&self, authority: &impl Authority) -> Infallible {
+        loop {
+            let primary =
+                self.until(|state, now| state.standing.lapses_at(now, state.round_trip)).await;
+            self.update(Standing::on_lapsed);
+            authority.on_lapsed(&primary);
+        }
+    }
+
+    /// Waits for a time that can change, and returns the primary that it concerns.
+    async fn until(&self, time: impl Fn(&State, Instant) -> Option<Instant>) -> Primary {
+        loop {
+            let (changed, now) = (self.changed.notified(), Instant::now());
+            let due = {
+                let state = self.state();
+                time(&state, now).zip(state.standing.primary().cloned())
+            };
+            match due {
+                Some((at, primary)) if at <= now => return primary,
+                Some((at, _)) => drop(timeout_at(at, changed).await),
+                None => changed.await,
+            }
+        }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Standing) -> T) -> T {
+        let mut state = self.state();
+        let output = change(&mut state.standing);
+        let is_needed = state.standing.primary().is_some();
+        let was_needed = self.is_needed.swap(is_needed, Relaxed);
+        drop(state);
+        if is_needed || was_needed {
+            self.changed.notify_waiters();
+        }
+        output
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn apply(standing: &mut Standing, report: Option<Report>, asked_at: Instant) {
+    match report {
+        Some(report) => standing.on_report(report, asked_at),
+        None => standing.on_unreplicated(),
+    }
+}

@@ -1,0 +1,46 @@
+//! Keeps a client from relying on a primary that a promoted replica has replaced.
+//!
+//! A new primary's [gate](super::epoch) lets holders reclaim what it lacks. This module covers the
+//! old primary that stays alive, and keeps granting and renewing. On a server with replicas:
+//!
+//! 1. A grant or a renewal counts only while that server is *confirmed* as the primary: every replica
+//!    is acknowledging its stream, or else its [`authority`] still names it.
+//! 2. If nothing confirms it, each hold falls back to the lease that the replicas have, before a new
+//!    primary's gate can open. A hold that they may lack ends.
+//!
+//! The health check, `INFO replication`, provides the confirmations. It runs beside a busy client's
+//! requests, so an acquire waits for no further round trip.
+//!
+//! # When holds fall back
+//!
+//! The gate opens at least 4 s after a promotion. We assume that a replica is promoted either on
+//! purpose, which closes its link to the primary, or at least 3 s after the primary has fallen silent.
+//! The times count from when the last confirming question was sent, and each leaves 0.25 s to spare.
+//!
+//! | What the client observes | Earliest promotion | Holds fall back after |
+//! |---|---|---|
+//! | The primary replies, and has lost a replica's link | At once | 3.75 s |
+//! | The primary replies, and a replica is silent | At once. Its acknowledgement can have been 2 s old | 3.75 s |
+//! | The primary replies, and a replica is heard but receives nothing | At once. That takes up to 3 s to show | 3.75 s |
+//! | The primary is silent, and the authority names it | At once | 3.75 s, or as in the next row if that is later |
+//! | The primary is silent | After 3 s | 6.75 s |
+//! | The primary refuses connections | It grants nothing, so its holders wait for the next one | Never |
+//!
+//! A holder checks once a second, so the last confirmation is up to 1 s old when a stall begins. That
+//! leaves 5.75 s for the stall and the next check. The price is that the 3 s count from the last reply
+//! that this client has had. If others lost the primary up to 2 s before, a promotion needs 5 s.
+//!
+//! A replica's lack of progress shows only between two checks. So if just the primary's packets are lost,
+//! a client that was idle can take it for confirmed for 3 s, while retransmitted acknowledgements arrive.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`standing`] | Decides what counts, and when holds fall back. It does no I/O |
+//! | [`detector`] | Keeps those times, and makes grants wait |
+//! | [`authority`] | Asks the Sentinels, the other primaries or the server's name |
+//!
+//! [`lineage`](super::lineage) tells how much the replicas have, and `Ticket::fall_back` shortens a hold.
+
+pub mod authority;
+pub mod detector;
+pub mod standing;

@@ -1,0 +1,257 @@
+//! Whether a primary's grants count, and when its holds fall back to what the replicas have. The parent
+//! module derives the times.
+//!
+//! This file does no I/O, and imports only `protocol`, because the simulation includes it by path.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::protocol::LostWrites;
+use crate::protocol::timing::{GATE, MIN_PROMOTION_DELAY};
+
+/// A request is accompanied by a health check if the latest one is older.
+const REFRESH_AFTER: Duration = Duration::from_millis(750);
+/// How long a confirmation lets grants count. It outlasts a waiter's pause between rechecks.
+const GRANT_WINDOW: Duration = Duration::from_millis(2500);
+/// How long a confirmation lets holds last. The rest of the gate is for late timers.
+const HOLD_WINDOW: Duration = GATE.saturating_sub(Duration::from_millis(250));
+/// How often the authority is asked. It leaves a holder 2 s of the gate to move and reclaim.
+const ASK_INTERVAL: Duration = Duration::from_secs(2);
+/// The same for a [suspected](Absence::Suspected) replica.
+const RARE_ASK_INTERVAL: Duration = Duration::from_millis(3500);
+/// How long a question has before its silence means anything.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// A client that has asked for no confirmation for this long holds nothing, or was paused.
+const IDLE_AFTER: Duration = Duration::from_secs(3);
+/// A replica that has been missing this long, without being promoted, counts as removed.
+const FORGET_AFTER: Duration = Duration::from_secs(120);
+
+/// What chooses the primary.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Chooser {
+    /// Whatever is behind the URL's host. It announces nothing, and each question costs a connection.
+    Name,
+    /// The Sentinels, or the other primaries of a cluster.
+    Voters,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Primary {
+    pub address: String,
+    pub stream_id: String,
+}
+
+/// What a primary with a replication stream has said about its replicas.
+pub struct Report {
+    pub primary: Primary,
+    pub connected: usize,
+    pub acknowledging: usize,
+    /// Those that acknowledge have every change whose reply arrived before this time.
+    pub acknowledged_until: Option<Instant>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Absence {
+    /// A replica that this client has seen is silent or gone.
+    Known { since: Instant },
+    /// The primary had a replica before this client came, perhaps an hour ago. If that is just being
+    /// promoted, the name is about to change. So the client watches the name, but gives up nothing.
+    Suspected { since: Instant },
+}
+
+/// A run of requests for a confirmation.
+#[derive(Clone, Copy)]
+struct Demand {
+    /// The oldest one that no confirmation has followed.
+    unmet_since: Option<Instant>,
+    latest: Instant,
+}
+
+#[derive(Clone)]
+pub struct Standing {
+    chooser: Chooser,
+    /// The option `replicas`. If it counts them all, each grant is replicated before it counts.
+    awaited: usize,
+    /// `None` unless the server has a replication stream.
+    primary: Option<Primary>,
+    replicas: usize,
+    acknowledging: usize,
+    absence: Option<Absence>,
+    demand: Option<Demand>,
+    answered_at: Option<Instant>,
+    /// When the primary last ended a silence.
+    woke_at: Option<Instant>,
+    confirmed_at: Option<Instant>,
+    holds_until: Option<Instant>,
+    /// The same, if the primary says nothing more.
+    holds_in_silence_until: Option<Instant>,
+    unreplicated: LostWrites,
+    has_lapsed: bool,
+}
+
+impl Standing {
+    pub fn new(chooser: Chooser, awaited: u8) -> Self {
+        Self {
+            chooser,
+            awaited: awaited.into(),
+            primary: None,
+            replicas: 0,
+            acknowledging: 0,
+            absence: None,
+            demand: None,
+            answered_at: None,
+            woke_at: None,
+            confirmed_at: None,
+            holds_until: None,
+            holds_in_silence_until: None,
+            unreplicated: LostWrites::Unknown,
+            has_lapsed: false,
+        }
+    }
+
+    /// Returns the server that needs confirmations, if a promotion could lose one of its grants.
+    pub fn primary(&self) -> Option<&Primary> {
+        self.primary.as_ref().filter(|_| self.replicas > self.awaited)
+    }
+
+    pub fn allows_grant(&self, now: Instant) -> bool {
+        let confirmed_at = match self.absence {
+            _ if self.primary().is_none() => return true,
+            Some(Absence::Suspected { .. }) => {
+                return self.confirmed_at.is_some_and(|at| now < at + HOLD_WINDOW);
+            }
+            Some(Absence::Known { since }) => self.confirmed_at.filter(|at| *at >= since),
+            None => self.confirmed_at,
+        };
+        confirmed_at.is_some_and(|at| now < at + GRANT_WINDOW)
+    }
+
+    /// Returns whether a replica is missing, and the authority has not made up for that.
+    pub fn is_doubted(&self, now: Instant) -> bool {
+        self.absence.is_some() && !self.allows_grant(now)
+    }
+
+    /// Returns what the replicas may lack, from [`lapses_at`](Self::lapses_at) until a confirmation.
+    pub fn possibly_lost(&self) -> Option<LostWrites> {
+        self.has_lapsed.then_some(self.unreplicated)
+    }
+
+    /// Returns whether a request that is sent now needs a health check beside it.
+    pub fn needs_refresh(&self, now: Instant) -> bool {
+        self.primary().is_some() && self.demand.is_none_or(|it| it.latest + REFRESH_AFTER <= now)
+    }
+
+    /// The client holds a lock or wants one, and has requested a health check.
+    pub fn on_demand(&mut self, now: Instant) {
+        self.demand = Some(Demand {
+            unmet_since: self.unmet_since(now).or(Some(now)),
+            latest: now,
+        });
+    }
+
+    /// Records that the primary has replied, and returns whether that ends a silence. A server that
+    /// wakes from a hang misjudges the age of the acknowledgements that have queued up.
+    pub fn on_answered(&mut self, now: Instant) -> bool {
+        let has_woken = self.answered_at.replace(now).is_none_or(|at| at + GRANT_WINDOW <= now);
+        if has_woken {
+            self.woke_at = Some(now);
+        }
+        has_woken
+    }
+
+    /// The primary keeps no stream, or hides it.
+    pub fn on_unreplicated(&mut self) {
+        (self.primary, self.absence, self.has_lapsed) = (None, None, false);
+    }
+
+    pub fn on_report(&mut self, report: Report, asked_at: Instant) {
+        if self.primary.as_ref() != Some(&report.primary) {
+            let is_suspected = report.connected == 0 && self.chooser == Chooser::Name;
+            self.absence = is_suspected.then_some(Absence::Suspected { since: asked_at });
+            self.replicas = report.connected.max(is_suspected.into());
+            (self.primary, self.confirmed_at) = (Some(report.primary), None);
+        }
+        self.acknowledging = report.acknowledging;
+        self.replicas = self.replicas.max(report.acknowledging);
+        if self.acknowledging < self.replicas {
+            self.absence.get_or_insert(Absence::Known { since: asked_at });
+        } else {
+            self.absence = None;
+            if let Some(time) = report.acknowledged_until {
+                self.unreplicated = LostWrites::Since(time);
+            }
+            self.on_confirmed(asked_at);
+        }
+        self.holds_in_silence_until = match self.allows_grant(asked_at) {
+            true => Some(asked_at + MIN_PROMOTION_DELAY + HOLD_WINDOW),
+            // The replicas can take longer than the client to return from a stall.
+            false => self.holds_in_silence_until.min(self.woke_at.map(|at| at + PATIENCE)),
+        };
+    }
+
+    /// No other server had been promoted at this time.
+    pub fn on_confirmed(&mut self, asked_at: Instant) {
+        self.confirmed_at = self.confirmed_at.max(Some(asked_at));
+        self.holds_until = self.holds_until.max(Some(asked_at + HOLD_WINDOW));
+        self.has_lapsed = false;
+        if let Some(demand) = &mut self.demand {
+            demand.unmet_since.take_if(|at| *at <= asked_at);
+        }
+        if let Some(Absence::Known { since } | Absence::Suspected { since }) = self.absence
+            && since + FORGET_AFTER <= asked_at
+        {
+            (self.replicas, self.absence) = (self.acknowledging, None);
+        }
+    }
+
+    /// The authority names another server.
+    pub fn on_replaced(&mut self, now: Instant) {
+        self.confirmed_at = None;
+        self.absence = Some(Absence::Known { since: now });
+    }
+
+    /// The authority has given no answer.
+    pub fn on_unanswered(&mut self, asked_at: Instant) {
+        if matches!(self.absence, Some(Absence::Suspected { .. })) {
+            self.on_confirmed(asked_at);
+        }
+    }
+
+    /// Nothing listens at this address.
+    pub fn on_refused(&mut self, address: &str, now: Instant) {
+        if self.primary.as_ref().is_some_and(|it| it.address == address) {
+            self.holds_until = self.holds_until.max(Some(now + HOLD_WINDOW));
+        }
+    }
+
+    /// Returns when to ask the authority, unless something changes before.
+    pub fn ask_at(&self, now: Instant) -> Option<Instant> {
+        let unmet_since = self.primary().and(self.unmet_since(now))?;
+        let after = |interval| self.confirmed_at.map_or(now, |at| at + interval);
+        Some(match self.absence {
+            Some(Absence::Suspected { .. }) => after(RARE_ASK_INTERVAL),
+            Some(Absence::Known { since }) if self.confirmed_at < Some(since) => now,
+            Some(Absence::Known { .. }) => after(ASK_INTERVAL),
+            None => after(ASK_INTERVAL).max(unmet_since + PATIENCE),
+        })
+    }
+
+    /// Returns when holds have to fall back, unless something changes before.
+    pub fn lapses_at(&self, now: Instant, round_trip: Duration) -> Option<Instant> {
+        if self.has_lapsed || matches!(self.absence, Some(Absence::Suspected { .. })) {
+            return None;
+        }
+        // After a pause of this process, the server gets a chance to reply first.
+        let answer_due = self.primary().and(self.unmet_since(now))? + PATIENCE + 2 * round_trip;
+        self.holds_until.max(self.holds_in_silence_until).max(Some(answer_due))
+    }
+
+    pub fn on_lapsed(&mut self) {
+        self.has_lapsed = true;
+    }
+
+    fn unmet_since(&self, now: Instant) -> Option<Instant> {
+        self.demand.filter(|it| now < it.latest + IDLE_AFTER)?.unmet_since
+    }
+}
