@@ -3,7 +3,8 @@ groups:
   - name: lockwright
     rules:
       - record: job:lockwright_wait_seconds:p90
-        expr: histogram_quantile(0.9, sum by (job, le) (rate(lockwright_wait_seconds_bucket[10m])))
+        # An exporter without buckets has only the quantiles of each process.
+        expr: histogram_quantile(0.9, sum by (job, le) (rate(lockwright_wait_seconds_bucket[10m]))) or max by (job) (lockwright_wait_seconds{quantile="0.9"})
 
       - alert: LockWaitsGrow
         expr: job:lockwright_wait_seconds:p90 > 1 and job:lockwright_wait_seconds:p90 > 2 * job:lockwright_wait_seconds:p90 offset 1h

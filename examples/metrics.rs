@@ -13,7 +13,7 @@ mod support;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // Without buckets, the exporter gives no `_bucket` series, which the alerts and the dashboard need.
+    // Without buckets, the exporter gives no `_bucket` series, which two panels of the dashboard need.
     let buckets = [0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0];
     let builder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Prefix("lockwright_".into()), &buckets)?;

@@ -1,4 +1,6 @@
-//! The syntax of the Grafana dashboard queries and alert rules in `deploy/`.
+//! The Grafana dashboard queries and alert rules in `deploy/`.
+
+use serde_json::json;
 
 use crate::Result;
 
@@ -38,5 +40,40 @@ fn promtool_accepts_the_dashboard_and_alerts() -> Result {
             "{text}"
         );
     }
+    Ok(())
+}
+
+/// In each case, waits are short for 70 minutes, and then take several seconds.
+#[test]
+#[ignore = "needs promtool"]
+fn latency_alert_fires_with_and_without_buckets() -> Result {
+    let series = |name: &str, values| json!({ "series": format!("lockwright_wait_seconds{name}"), "values": values });
+    let summary = vec![series(r#"{job="a",quantile="0.9"}"#, "0.1x70 5x30")];
+    let histogram = vec![
+        series(r#"_bucket{job="a",le="0.1"}"#, "0+9x70 630x30"),
+        series(r#"_bucket{job="a",le="10"}"#, "0+9x101"),
+        series(r#"_bucket{job="a",le="+Inf"}"#, "0+9x101"),
+    ];
+    let firing = |time, count| {
+        json!({
+            "expr": r#"count(ALERTS{alertname="LockWaitsGrow",alertstate="firing"}) or vector(0)"#,
+            "eval_time": time,
+            "exp_samples": [{ "labels": "{}", "value": count }],
+        })
+    };
+    let tests = [summary, histogram].map(|input| {
+        json!({ "interval": "1m", "input_series": input, "promql_expr_test": [firing("70m", 0), firing("95m", 1)] })
+    });
+    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/alerts.yml");
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(
+        &file,
+        json!({ "rule_files": [rules], "tests": tests }).to_string(),
+    )?;
+    let output = std::process::Command::new("promtool")
+        .args(["test", "rules"])
+        .arg(file.path())
+        .output()?;
+    assert!(output.status.success(), "{output:?}");
     Ok(())
 }
