@@ -118,7 +118,7 @@ async fn dashboard_folds_each_write_into_a_row_that_opens() -> Result {
 #[ignore = "needs Redis"]
 async fn folded_row_shows_a_killed_holder() -> Result {
     let fixture = Fixture::new().await?;
-    let run = "run --lease 20s db:1 db:2 db:3 db:4 db:5 -- echo ready; sleep 1000";
+    let run = "run --lease 20s --all-names db:1 db:2 db:3 db:4 db:5 -- echo ready; sleep 1000";
     let dashboard = Dashboard::start(&fixture.server.url()).await?;
     let page = dashboard.open("/").await?;
     let holder = fixture.start(run).await?;

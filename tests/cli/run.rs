@@ -77,7 +77,8 @@ async fn each_failure_has_its_exit_code_and_message() -> Result {
             "longer than --max-hold",
         ),
         ("run b", 125, "COMMAND"),
-        ("run b c --read -- :", 125, "one name"),
+        ("run --all-names b c --read -- :", 125, "one name"),
+        ("run --all-names b true :", 125, "needs a -- between"),
         ("run b --write --read -- :", 125, "cannot be used with"),
         ("run b --wait soon -- :", 125, "expected a duration"),
         ("run b --keep 25h -- :", 125, "at most 24h"),
@@ -129,7 +130,7 @@ async fn reports_a_slow_release() -> Result {
 #[ignore = "needs Redis"]
 async fn holds_every_name_and_nested_run_reenters() -> Result {
     let fixture = Fixture::new().await?;
-    let args = format!("run b a -- '{PROGRAM}' run b -- '{PROGRAM}' ls --json");
+    let args = format!("run --all-names b a -- '{PROGRAM}' run b -- '{PROGRAM}' ls --json");
     let outcome = fixture.run(&args).await?;
     let locks: serde_json::Value = serde_json::from_str(&outcome.assert_code(0).stdout)?;
     assert_eq!(locks[0]["name"], "a");

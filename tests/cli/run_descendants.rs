@@ -14,7 +14,7 @@ use crate::harness::{Fixture, Outcome, PROGRAM, Running};
 #[ignore = "needs Redis"]
 async fn siblings_exclude_each_other_on_names_that_no_ancestor_holds() -> Result {
     let fixture = Fixture::new().await?;
-    for names in ["db", "deploy db"] {
+    for names in ["db", "--all-names deploy db"] {
         // `yes` holds the lock until the second sibling has exited and closed the pipe.
         let args = format!(
             "run deploy -- '{PROGRAM}' run {names} -- yes | \
@@ -33,7 +33,7 @@ async fn reenters_the_names_of_every_ancestor() -> Result {
     let owner = Owner::new();
     let _guard = owner.scope(fixture.client.lock("a")).await?;
     let run = format!("'{PROGRAM}' run --wait 0");
-    for (names, expected) in [("c b a", "a, b, c\n"), ("--any b c", "b\n")] {
+    for (names, expected) in [("--all-names c b a", "a, b, c\n"), ("--any b c", "b\n")] {
         let args =
             format!("run --wait 0 a -- {run} b -- {run} {names} -- printenv LOCKWRIGHT_NAME");
         let child = fixture.command(&args).env("LOCKWRIGHT_OWNER", owner.to_string()).spawn()?;
@@ -75,7 +75,8 @@ async fn nested_multi_lock_keeps_the_token_of_a_reentered_name() -> Result {
     let ahead = ["HSET", "lockwright:{b}", "token", "4000000000000000"];
     fixture.server.connection().ok(&ahead);
     let print = "printenv LOCKWRIGHT_TOKENS";
-    let script = format!("{print}; {PROGRAM} run a b -- {print}; {PROGRAM} run a -- {print}");
+    let script =
+        format!("{print}; {PROGRAM} run --all-names a b -- {print}; {PROGRAM} run a -- {print}");
     let outcome = fixture.run(&format!("run a -- {script}")).await?;
     let next = fixture.client.lock("a").await?.token();
     assert!(

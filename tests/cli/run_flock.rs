@@ -33,7 +33,10 @@ async fn command_needs_no_separator_after_one_name() -> Result {
             "-q --url --help",
         ),
         // With a separator, every word before it is still a name or an option.
-        (&["a", "sh", "-n", "--", "sh", "-c", print_name], "a, sh"),
+        (
+            &["--all-names", "a", "sh", "-n", "--", "sh", "-c", print_name],
+            "a, sh",
+        ),
     ] {
         assert_eq!(
             run(&fixture, args).await?.assert_code(0).stdout.trim_end(),
@@ -101,13 +104,14 @@ async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
         "/run/a.lock ./remote web1",
         "/var/lock/a env web1",
         "./a /usr/bin/env",
-        "a.lock env",
+        "backup env",
+        "backup not-installed",
         "a.lock timeout 5",
     ] {
         let outcome = run(&format!("-n {names} -- echo locally")).await?;
         let words = Vec::from_iter(names.split(' '));
         outcome.assert_error(125, &format!("`{} -- {} ...`", words[0], words[1]));
-        outcome.assert_error(125, "To lock every name");
+        outcome.assert_error(125, "add --all-names");
         assert_eq!(outcome.stdout, "");
     }
     for (args, output) in [
@@ -115,34 +119,11 @@ async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
             "/run/a.lock -- ./remote web1 -- job",
             "remotely web1 -- job\n",
         ),
-        ("env /run/a.lock -- echo locally", "locally\n"),
-        ("report sync -- echo locally", "locally\n"),
-        ("remote sync -- echo locally", "locally\n"),
-        ("tenant/7 sync -- echo locally", "locally\n"),
-        ("/run/a.lock /run/b.lock -- echo locally", "locally\n"),
-        ("/run/a.lock /tmp -- echo locally", "locally\n"),
+        ("--all-names report sync -- echo locally", "locally\n"),
         ("--any /run/a.lock env -- echo locally", "locally\n"),
     ] {
         let outcome = run(args).await?;
         assert_eq!(outcome.assert_code(0).stdout, output, "{args}");
-        assert!(!outcome.stderr.contains("is a program"), "{args}");
-    }
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn name_of_an_ordinary_program_is_locked_with_a_warning() -> Result {
-    let fixture = Fixture::new().await?;
-    for [file, name] in [["db.lock", "test"], ["/jobs/nightly", "sync"]] {
-        let outcome = run(
-            &fixture,
-            &["-q", file, name, "--", "printenv", "LOCKWRIGHT_NAME"],
-        )
-        .await?;
-        assert_eq!(outcome.assert_code(0).stdout, format!("{file}, {name}\n"));
-        let warning = format!("warning: {name:?} is a program");
-        assert!(outcome.stderr.contains(&warning), "{}", outcome.stderr);
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ async fn every_kind_of_lock_can_be_fair() -> Result {
     let client = &fixture.client;
     for kind in [
         "a",
-        "a b",
+        "a b --all-names",
         "a --any",
         "a --read",
         "a --write",
@@ -106,7 +106,7 @@ async fn unusable_slot_is_refused_before_the_command() -> Result {
         ("--every 0", "at least 1ms"),
         ("--every 1h --slot 1", "cannot be used with"),
         ("--slot 1 --read", "exclusive lock on one name"),
-        ("--slot 1 b", "exclusive lock on one name"),
+        ("--slot 1 b --all-names", "exclusive lock on one name"),
         (&redisson, "does not support fenced values"),
     ] {
         let outcome = fixture.run(&format!("run a {args} -- echo ran")).await?;
@@ -142,5 +142,51 @@ async fn pause_is_visible() -> Result {
     listing.assert_code(0).assert_stdout("paused");
     let busy = fixture.run("run pool:a --permits 4 -n -- :").await?;
     busy.assert_error(124, "is paused");
+    Ok(())
+}
+
+/// Waits in short steps, because a shell runs a trap only between two commands.
+const STOPS_WITH_ZERO: &str =
+    "trap 'exit 0' HUP INT TERM USR1; echo ready; while :; do sleep 0.1; done";
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn interrupted_command_is_not_completed_by_exiting_with_zero() -> Result {
+    let fixture = Fixture::new().await?;
+    for (options, signal, code) in [
+        ("a --every 36500d", "TERM", 143),
+        ("b --slot 2020-03-01", "INT", 130),
+        ("c --keep 1h", "HUP", 129),
+        // The exit code decides.
+        ("d --every 36500d --signal-command-only", "TERM", 0),
+        ("e --every 36500d", "USR1", 0),
+    ] {
+        let first = fixture.start(&format!("run {options} -- {STOPS_WITH_ZERO}")).await?;
+        first.signal(signal);
+        first.wait().await?.assert_code(code);
+        let second = fixture.run(&format!("run -n {options} -- echo ran")).await?;
+        assert_eq!(
+            second.assert_code(0).stdout == "ran\n",
+            code != 0,
+            "{options}"
+        );
+    }
+    Ok(())
+}
+
+/// On a busy host, a signal to the whole group can end the command before `run` is next scheduled.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn signal_that_arrives_with_the_commands_exit_interrupts_it() -> Result {
+    let fixture = Fixture::new().await?;
+    let run = "run a --every 36500d --";
+    // SIGUSR1 must not hide the other signal.
+    let first = fixture
+        .run(&format!(
+            "{run} trap '' USR1 TERM; kill -USR1 $PPID; kill $PPID"
+        ))
+        .await?;
+    first.assert_error(143, "does not count as completed");
+    fixture.run(&format!("{run} echo ran")).await?.assert_stdout("ran");
     Ok(())
 }

@@ -134,11 +134,10 @@ async fn main() -> ExitCode {
 }
 
 fn parse_arguments() -> Result<Cli, clap::Error> {
-    let arguments: Vec<_> = std::env::args_os().collect();
     let cli = Cli::command();
     #[cfg(any(target_os = "linux", target_os = "android"))]
-    let cli = run::flock::adapt(cli, &arguments);
-    Cli::from_arg_matches(&cli.try_get_matches_from(arguments)?)
+    let cli = run::flock::adapt(cli);
+    Cli::from_arg_matches(&cli.try_get_matches()?)
 }
 
 async fn execute(cli: Cli) -> Result<exit::Code> {

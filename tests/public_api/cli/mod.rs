@@ -68,22 +68,11 @@ async fn run_keeps_the_forms_of_flock() -> TestResult {
 #[ignore = "needs Redis"]
 async fn second_name_may_be_that_of_a_program() -> TestResult {
     let server = Server::start();
-    let args = "run db.lock test -- printenv LOCKWRIGHT_NAME";
+    let args = "run --all-names db.lock test -- printenv LOCKWRIGHT_NAME";
     assert_eq!(
         stdout_of(&mut command(&server, args)).await?,
         "db.lock, test\n"
     );
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn run_only_warns_of_a_name_that_is_an_ordinary_program() -> TestResult {
-    let server = Server::start();
-    let output = command(&server, "run db.lock test -- echo ran").output().await?;
-    assert!(output.status.success(), "{output:?}");
-    assert_eq!(output.stdout, b"ran\n");
-    assert!(!output.stderr.is_empty());
     Ok(())
 }
 

@@ -25,7 +25,7 @@ const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone)]
 pub struct LockArgs {
-    /// Lock names. Several names need a -- before the command, and are acquired all or none
+    /// The lock's name. Several need --all-names or --any, and a -- before the command
     ///
     /// --read, --write, --permits, --slot and --every take only one name.
     #[arg(required = true, value_name = "NAME")]
@@ -71,16 +71,30 @@ pub struct LockArgs {
     /// Acquire whichever of the named locks is available first
     #[arg(long, group = "kind")]
     any: bool,
+    /// Acquire all of the named locks, or none
+    #[arg(long, conflicts_with = "any")]
+    all_names: bool,
 }
 
 impl LockArgs {
-    /// Fails or warns if the names look like the start of a command. `flock` has no `--any`.
+    /// Refuses a line on which a name could be taken for the command, or the reverse. The author of
+    /// `backup ssh host -- reboot` means the `--` for `ssh`, and would reboot this machine.
     pub fn check_names(&self) -> Result<()> {
-        if self.any {
-            Ok(())
-        } else {
-            flock::check_for_wrapper(&self.names)
-        }
+        let problem = match &self.names[..] {
+            [first, second, ..] if !self.any && !self.all_names => format!(
+                "expected one name before the first --, got {} (to run {second:?} under the lock, \
+                 write `{first} -- {second} ...`, or to lock every name, add --all-names)",
+                self.names.len()
+            ),
+            _ if self.all_names && !flock::has_separator() => {
+                "--all-names needs a -- between the names and the command".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(CliError::new(
+            exit::ERROR,
+            format!("nothing was run: {problem}"),
+        ))
     }
 
     /// Re-enters the names that an ancestor holds, and then acquires the others.

@@ -46,8 +46,8 @@ impl Job {
     }
 
     pub fn forward(&mut self, signal: Signal) {
-        if [Signal::USR1, Signal::USR2].contains(&signal) {
-            // Their meaning is specific to the command, and they would kill its helpers.
+        if !signals::asks_to_stop(signal) {
+            // It would kill the command's helpers.
             self.tree.signal_root(signal);
             return;
         }

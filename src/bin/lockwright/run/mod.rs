@@ -46,18 +46,10 @@ const RELEASE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
 
 /// Run a command while holding one or more locks
 ///
-/// Every word before the first -- is a lock's name, so put one before a command that has its own.
-///
-/// To catch that mistake, the second name is checked if the first looks like a lock file: it starts
-/// with /, ./, ../ or ~/, or ends in .lock, .lck, .lockfile or .pid. The line is refused if the
-/// second name is a path to an executable, or a program that runs another command, such as ssh,
-/// sudo or docker. Any other installed program causes a warning. There is no check with --any, and
-/// it misses a program that is neither in PATH nor in a system directory. To lock two such names,
-/// put another name first, or nest two runs.
-///
 /// The locks are released when the command exits, even if it leaves background processes running.
 /// SIGHUP, SIGINT, SIGQUIT and SIGTERM also go to its descendants, and the locks then stay held
-/// until all of them have exited.
+/// until all of them have exited. With --keep, --slot or --every, such a run counts as failed, even
+/// if the command exits with 0.
 ///
 /// If a lock is about to be lost, the command and its descendants receive SIGTERM, and then SIGKILL
 /// before the lease expires. Processes of other users cannot be signalled. Requires Linux.
@@ -71,9 +63,9 @@ const RELEASE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
 /// (command not executable), 127 (command not found) or 128+N (terminated by signal N).
 #[derive(clap::Args)]
 #[command(
-    override_usage = "lockwright run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...
-       lockwright run [OPTIONS] NAME COMMAND [ARGUMENT]...
-       lockwright run [OPTIONS] NAME -c SCRIPT"
+    override_usage = "lockwright run [OPTIONS] NAME [--] COMMAND [ARGUMENT]...
+       lockwright run [OPTIONS] NAME -c SCRIPT
+       lockwright run [OPTIONS] --all-names|--any NAME... -- COMMAND [ARGUMENT]..."
 )]
 pub struct Run {
     #[command(flatten)]
@@ -96,7 +88,8 @@ pub struct Run {
     /// Terminate the command after this long: SIGTERM first, and SIGKILL up to one lease later
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_hold: Option<Duration>,
-    /// Forward signals only to the command, so that it can let its children finish
+    /// Forward signals only to the command, so that it can let its children finish. Its exit code
+    /// then decides whether an interrupted run counts as completed
     #[arg(long)]
     signal_command_only: bool,
 }
@@ -156,8 +149,17 @@ impl Run {
         } else {
             SignalScope::Tree
         };
-        let outcome =
+        let mut outcome =
             supervisor::supervise(command, &locks, self.max_hold, &mut signals, scope).await;
+        // Many programs exit with 0 when they are told to stop, whatever they have left undone.
+        if matches!(outcome, Ok(exit::SUCCESS))
+            && (slot.is_some() || self.keep.is_some())
+            && !self.signal_command_only
+            && let Some(signal) = signals.interruption().await
+        {
+            let message = "the command was interrupted, so it does not count as completed";
+            outcome = Err(CliError::new(exit_code::from_signal(signal), message));
+        }
 
         let release_limit = signals.has_seen_sigterm().then_some(RELEASE_AFTER_SIGTERM);
         let interrupted = async {

@@ -1,40 +1,12 @@
-//! Finds and starts a program as a shell would.
+//! Starts a program as a shell would.
 
 use std::ffi::OsStr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::{env, io};
+use std::io;
 
 use rustix::io::Errno;
 use tokio::process::{Child, Command};
 
 use crate::exit::{self, CliError, Result};
-
-/// cron's `PATH` lacks most of these.
-const USUAL_DIRECTORIES: [&str; 7] = [
-    "/usr/local/sbin",
-    "/usr/local/bin",
-    "/usr/sbin",
-    "/usr/bin",
-    "/sbin",
-    "/bin",
-    "/snap/bin",
-];
-
-/// Returns whether `word` is the path of an executable file, or the name of an installed one.
-pub fn exists(word: &str) -> bool {
-    if word.contains('/') {
-        return is_executable(Path::new(word));
-    }
-    let path = env::var_os("PATH").unwrap_or_default();
-    let mut directories = env::split_paths(&path).chain(USUAL_DIRECTORIES.map(PathBuf::from));
-    directories.any(|directory| is_executable(&directory.join(word)))
-}
-
-fn is_executable(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-}
 
 pub fn spawn(command: &mut Command) -> Result<Child> {
     let child = match command.spawn() {

@@ -7,7 +7,7 @@ use rustix::process::{Signal, getpgrp};
 use rustix::termios::tcgetpgrp;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::exit::{self, CliError, Result};
 
@@ -21,11 +21,14 @@ const FORWARDED: [Signal; 6] = [
 ];
 /// A terminal signal received this soon after the spawn may predate the command.
 const STARTUP_WINDOW: Duration = Duration::from_millis(50);
+/// A signal to the whole process group can end the command before this process has received it.
+const DELIVERY_TIME: Duration = Duration::from_millis(100);
 
 /// The stream of signals that this process handles.
 pub struct Signals {
     receiver: UnboundedReceiver<Signal>,
     has_seen_sigterm: bool,
+    interruption: Option<Signal>,
 }
 
 impl Signals {
@@ -47,6 +50,7 @@ impl Signals {
         Ok(Self {
             receiver,
             has_seen_sigterm: false,
+            interruption: None,
         })
     }
 
@@ -55,6 +59,9 @@ impl Signals {
         match self.receiver.recv().await {
             Some(signal) => {
                 self.has_seen_sigterm |= signal == Signal::TERM;
+                if asks_to_stop(signal) {
+                    self.interruption = Some(signal);
+                }
                 signal
             }
             None => std::future::pending().await,
@@ -64,6 +71,18 @@ impl Signals {
     pub fn has_seen_sigterm(&self) -> bool {
         self.has_seen_sigterm
     }
+
+    /// Returns the latest signal that has asked the command to stop.
+    pub async fn interruption(&mut self) -> Option<Signal> {
+        let deadline = Instant::now() + DELIVERY_TIME;
+        while self.interruption.is_none() && timeout_at(deadline, self.recv()).await.is_ok() {}
+        self.interruption
+    }
+}
+
+/// The meaning of the other forwarded signals is specific to the command.
+pub fn asks_to_stop(signal: Signal) -> bool {
+    ![Signal::USR1, Signal::USR2].contains(&signal)
 }
 
 /// Returns whether the terminal has already sent the signal to the whole foreground group.
