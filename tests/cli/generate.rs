@@ -1,4 +1,4 @@
-//! `lockwright completions` and `lockwright man`.
+//! `lockwright completions`, `lockwright man` and `--help`.
 
 use crate::Result;
 use crate::harness::Fixture;
@@ -22,6 +22,22 @@ async fn man_pages_include_the_long_help() -> Result {
     assert!(
         page.contains("SIGTERM") && page.contains("Requires Linux"),
         "{page}"
+    );
+    Ok(())
+}
+
+/// Other users can read a command line.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn help_shows_no_url_with_a_password() -> Result {
+    let outcome = Fixture::new().await?.run("--help").await?;
+    let urls =
+        Vec::from_iter(outcome.stdout.split_whitespace().filter_map(|it| it.split_once("://")));
+    let has_password =
+        |rest: &str| rest.split_once('@').is_some_and(|(user, _)| user.contains(':'));
+    assert!(
+        !urls.is_empty() && !urls.iter().any(|(_, rest)| has_password(rest)),
+        "{urls:?}"
     );
     Ok(())
 }

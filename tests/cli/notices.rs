@@ -3,7 +3,7 @@
 use support::time::{TEST_TIMEOUT, within};
 
 use crate::Result;
-use crate::harness::{Fixture, Outcome};
+use crate::harness::{Fixture, Outcome, PROGRAM};
 
 #[tokio::test]
 #[ignore = "needs Redis"]
@@ -117,34 +117,30 @@ async fn waiter_says_that_the_killed_holder_has_expired() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn ignored_namespace_variable_is_reported() -> Result {
-    const WARNING: &str = "LOCKWRIGHT_NAMESPACE is ignored, and this command uses namespace \
-        \"lockwright\" (pass --namespace NAME, or add ?namespace=NAME to LOCKWRIGHT_URL)";
+async fn namespace_variable_alone_is_refused() -> Result {
     let fixture = Fixture::new().await?;
     let run = async |value: &str, args: &str| {
         Outcome::of(fixture.command(args).env("LOCKWRIGHT_NAMESPACE", value).spawn()?).await
     };
-    // The lock is busy, so the variable has not changed the namespace.
-    let _guard = fixture.client.lock("a").await?;
-    run("shop", "run -n a -- true").await?.assert_error(124, WARNING);
-    run("shop", "doctor")
-        .await?
-        .assert_stdout("WARN  LOCKWRIGHT_NAMESPACE is ignored");
+    for args in ["run a -- echo ran", "ls", "release a --yes", "doctor"] {
+        let outcome = run("shop", args).await?;
+        outcome.assert_error(125, r#"LOCKWRIGHT_NAMESPACE is "shop""#);
+        assert_eq!(outcome.stdout, "");
+    }
 
     let in_url = format!(
-        "--url {}?namespace=shop run b -- true",
+        "--url {}?Namespace=mall run b -- true",
         fixture.server.url()
     );
+    let nested = format!("--namespace mall run b -- '{PROGRAM}' run -n b true");
     for (value, args) in [
         ("shop", "--namespace shop run b -- true"),
         ("shop", &in_url),
-        ("", "ls"),
+        ("shop", &nested),
+        ("lockwright\n", "run b -- true"),
+        ("", "run b -- true"),
     ] {
-        let outcome = run(value, args).await?;
-        assert!(
-            !outcome.assert_code(0).stderr.contains("ignored"),
-            "{outcome:?}"
-        );
+        assert_eq!(run(value, args).await?.assert_code(0).stderr, "", "{args}");
     }
     Ok(())
 }

@@ -9,8 +9,9 @@ use crate::exit::{self, CliError, Result};
 
 #[derive(clap::Args)]
 pub struct BackendArgs {
-    /// Backend URL, such as redis://user:password@host:6379 or mysql://user@host/database. All
-    /// clients that share a lock must use the same backend
+    /// Backend URL, such as redis://host:6379 or mysql://user@host/database. All clients that share
+    /// a lock must use the same backend. If the URL has a password, use the environment variable,
+    /// because other users can read a command line
     #[arg(long, global = true, env = "LOCKWRIGHT_URL", hide_env_values = true)]
     url: Option<String>,
     /// How long the locks of a crashed process stay held (30s by default). Overrides the URL
@@ -41,6 +42,7 @@ impl BackendArgs {
         if let Some(namespace) = &self.namespace {
             url = with_option(&url, "namespace", namespace);
         }
+        check_namespace_variable(&url)?;
         Ok(url)
     }
 
@@ -48,23 +50,26 @@ impl BackendArgs {
     pub fn warnings(&self) -> Vec<String> {
         let of_flag = self.lease.and_then(|lease| lease.warning("lease"));
         let of_url = self.url().map(|url| unit_warnings(&url)).unwrap_or_default();
-        let of_units = of_flag.into_iter().chain(of_url).map(|warning| warning.to_string());
-        of_units.chain(self.ignored_namespace_warning()).collect()
+        of_flag.into_iter().chain(of_url).map(|warning| warning.to_string()).collect()
     }
+}
 
-    /// Obeying the variable would move the locks of scripts that already set it, so that old and new
-    /// runs no longer exclude each other. It is no mistake if it names the namespace in use.
-    fn ignored_namespace_warning(&self) -> Option<String> {
-        let ignored = std::env::var_os("LOCKWRIGHT_NAMESPACE").filter(|it| !it.is_empty())?;
-        let url = self.url().ok()?;
-        let in_use = describe_namespace(&url).ok()?;
-        (ignored != *namespace(&url).ok()?).then(|| {
-            format!(
-                "LOCKWRIGHT_NAMESPACE is ignored, and this command uses {in_use} \
-                 (pass --namespace NAME, or add ?namespace=NAME to LOCKWRIGHT_URL)"
-            )
-        })
+/// Refuses to use the default namespace while LOCKWRIGHT_NAMESPACE names another. Obeying it would move
+/// the locks of scripts that already set it, so that old and new runs no longer exclude each other.
+fn check_namespace_variable(url: &str) -> Result<()> {
+    let variable = std::env::var_os("LOCKWRIGHT_NAMESPACE").unwrap_or_default();
+    let variable = variable.to_string_lossy();
+    let (named, (_, query)) = (variable.trim(), split_query(url));
+    let is_explicit = query.split('&').any(|option| has_name(option, "namespace"));
+    if named.is_empty() || is_explicit || named == namespace(url)? {
+        return Ok(());
     }
+    let message = format!(
+        "LOCKWRIGHT_NAMESPACE is {named:?}, but it does not select the namespace (pass --namespace \
+         NAME, add ?namespace=NAME to LOCKWRIGHT_URL, or unset the variable to use {})",
+        describe_namespace(url)?
+    );
+    Err(CliError::new(exit::ERROR, message))
 }
 
 fn parse_lease(text: &str) -> Result<WrittenDuration, &'static str> {
@@ -80,13 +85,22 @@ pub fn describe_namespace(url: &str) -> Result<String> {
 }
 
 fn with_option(url: &str, name: &str, value: &str) -> String {
-    let (address, query) = url.split_once('?').unwrap_or((url, ""));
-    let prefix = format!("{name}=");
-    let replacement = format!("{prefix}{}", utf8_percent_encode(value, NON_ALPHANUMERIC));
+    let (address, query) = split_query(url);
+    let replacement = format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
     let options: Vec<_> = query
         .split('&')
-        .filter(|option| !option.is_empty() && !option.to_ascii_lowercase().starts_with(&prefix))
+        .filter(|option| !option.is_empty() && !has_name(option, name))
         .chain([replacement.as_str()])
         .collect();
     format!("{address}?{}", options.join("&"))
+}
+
+fn split_query(url: &str) -> (&str, &str) {
+    url.split_once('?').unwrap_or((url, ""))
+}
+
+fn has_name(option: &str, name: &str) -> bool {
+    option
+        .split_once('=')
+        .is_some_and(|(written, _)| written.eq_ignore_ascii_case(name))
 }

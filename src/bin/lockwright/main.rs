@@ -77,9 +77,8 @@ enum Command {
     /// transaction pooler looks the same.
     ///
     /// Warns if the median round trip takes 20ms, waking a waiter 50ms or a listing over 12s, if
-    /// `lease` or `unavailable_after` is 1000 or more without a unit, if LOCKWRIGHT_NAMESPACE (which
-    /// is ignored) names another namespace, or if a job's record is ahead or misread, or the records
-    /// cannot be scanned. That scan takes at most 5s.
+    /// `lease` or `unavailable_after` is 1000 or more without a unit, or if a job's record is ahead
+    /// or misread, or the records cannot be scanned. That scan takes at most 5s.
     ///
     /// On Redis, it also fails if the server can evict held locks. That takes a memory limit, and a
     /// maxmemory-policy of allkeys-* (only a warning with allow_eviction=true), or of volatile-* on
