@@ -10,7 +10,8 @@ use std::time::Duration;
 pub use units::InUnits;
 
 /// Ends the error message for an invalid duration.
-pub const EXPECTED: &str = "expected a duration such as 500ms, 1.5s, 5min or 1h30m";
+pub const EXPECTED: &str =
+    "expected a duration such as 500ms, 1.5s, 5min or 1h30m, with no space between digits";
 
 /// Small enough to add to an `Instant`.
 const MAX_DURATION: Duration = Duration::from_secs(u32::MAX as u64 * 3600);

@@ -44,7 +44,12 @@ fn reference(text: &str) -> Reference {
     let has_huge_number = text
         .split(|c: char| c.is_alphabetic() || c == '.')
         .any(|number| number.trim().trim_start_matches('0').len() > 10);
-    if has_huge_number || text.contains('M') {
+    let words = Vec::from_iter(text.split_whitespace());
+    let is_digit = |c: char| c.is_ascii_digit();
+    let has_split_number = words
+        .windows(2)
+        .any(|it| it[0].ends_with(is_digit) && it[1].starts_with(is_digit));
+    if has_huge_number || has_split_number || text.contains('M') {
         return Reference::Rejected;
     }
     match humantime::parse_duration(&text) {
@@ -113,6 +118,14 @@ fn every_text_keeps_its_value_or_stays_invalid() {
     }
     println!("{accepted} accepted, {rejected} rejected");
     assert!(accepted > CASES / 5 && rejected > CASES / 5);
+}
+
+#[test]
+fn space_between_digits_is_refused() {
+    for text in ["1 30m", "1h 3 0m", "1.2 5s", "1\u{a0}000ms", "1 30"] {
+        assert_eq!(parse(text), None, "{text}");
+    }
+    assert_eq!(parse("1 h 30 m"), Some(Duration::from_secs(5400)));
 }
 
 #[test]

@@ -104,14 +104,14 @@ struct Digits {
 }
 
 impl Digits {
-    /// Ignores whitespace, even between digits.
+    /// Unlike `humantime`, refuses whitespace between digits, which would make `1 30m` 130 minutes.
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         if text.is_empty() || text.trim_start_matches('0').len() > MAX_NUMBER_LEN {
             return None;
         }
         let (mut value, mut count) = (0, 0);
-        for character in text.chars().filter(|it| !it.is_whitespace()) {
+        for character in text.chars() {
             value = 10 * value + u128::from(character.to_digit(10)?);
             count += 1;
         }
