@@ -8,8 +8,8 @@ use support::time::with_timeout;
 use tokio::spawn;
 
 use crate::Result;
-use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
+use crate::harness::dashboard::Dashboard;
 use crate::harness::terminal::Terminal;
 use crate::ls::{list, rows};
 

@@ -1,72 +1,26 @@
-//! `lockwright dashboard`, in a real browser and through its HTTP API.
+//! What `lockwright dashboard` shows, in a real browser and through its HTTP API.
 
-use std::process::Stdio;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use client_support::clients::wait_for_waiters;
 use futures_util::future::try_join_all;
 use lockwright::{Client, LockError, Owner};
-use serde_json::{Value, json};
-use support::http::{JSON, request};
+use serde_json::Value;
 use support::sentinel::Group;
 use support::server::Server;
 use support::time::{eventually, with_timeout};
-use tokio::process::Command;
 use tokio::spawn;
 use tokio::sync::Barrier;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, timeout};
 
 use crate::Result;
-use crate::harness::browser::Browser;
-use crate::harness::{Fixture, PROGRAM, Running, closed_port};
+use crate::harness::dashboard::Dashboard;
+use crate::harness::{Fixture, closed_port};
 
 /// Lock names are untrusted input.
 const MARKUP_NAME: &str = "<img src=x>";
-
-pub struct Dashboard {
-    process: Running,
-    port: u16,
-}
-
-impl Dashboard {
-    pub async fn start(url: &str) -> Result<Self> {
-        Self::start_on(url, "127.0.0.1:0").await
-    }
-
-    async fn start_on(url: &str, address: &str) -> Result<Self> {
-        Self::start_with(&["--url", url, "--listen", address]).await
-    }
-
-    async fn start_with(args: &[&str]) -> Result<Self> {
-        let process =
-            Running::start(Command::new(PROGRAM).arg("dashboard").args(args).stderr(Stdio::null()))
-                .await?;
-        let port = process.line.rsplit([':', '/']).nth(1).expect("a port in the URL").parse()?;
-        Ok(Self { process, port })
-    }
-
-    fn token(&self) -> &str {
-        self.process.line.split_once("?token=").expect("a token in the URL").1
-    }
-
-    pub async fn open(&self, path: &str) -> Result<Browser> {
-        Browser::open(&format!("http://127.0.0.1:{}{path}", self.port)).await
-    }
-
-    /// Waits for a scan that is later than `previous`, and returns its time.
-    pub async fn scan_after(&self, previous: SystemTime) -> Result<SystemTime> {
-        loop {
-            let response = request(self.port, "GET /locks", JSON, "").await?;
-            let millis = serde_json::from_str::<Value>(&response.body)?["now"].as_u64();
-            let time = millis.map(|millis| UNIX_EPOCH + Duration::from_millis(millis));
-            if let Some(time) = time.filter(|time| *time > previous) {
-                return Ok(time);
-            }
-        }
-    }
-}
 
 /// Acquires two locks in order, and returns whether the first was lost.
 async fn acquire_both(
@@ -228,7 +182,7 @@ async fn names_the_client_of_each_owner_and_leaves_caches_out_of_waits() -> Resu
         .await?;
     browser.close().await?;
 
-    let overview = request(dashboard.port, "GET /overview", JSON, "").await?;
+    let overview = dashboard.get("/overview").await?;
     assert!(!overview.body.contains("request-100"), "{}", overview.body);
     Ok(())
 }
@@ -317,7 +271,7 @@ async fn counts_every_handoff() -> Result {
 
     with_timeout("three handoffs in the chart data", async {
         loop {
-            let response = request(dashboard.port, "GET /locks", JSON, "").await?;
+            let response = dashboard.get("/locks").await?;
             let mut body: Value = serde_json::from_str(&response.body)?;
             let buckets: Vec<[u64; 2]> = serde_json::from_value(body["past"].take())?;
             if buckets.iter().map(|[_mean_wait_ms, count]| count).sum::<u64>() == 3 {
@@ -337,151 +291,6 @@ async fn handoffs_cannot_be_observed_on_postgres() -> Result {
     let result = Client::connect(url).hand_overs(drop).await;
     assert!(result.is_err_and(|error| error.to_string().contains("Redis")));
     Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn prompts_for_the_new_token_after_a_restart() -> Result {
-    let server = Server::start();
-    let mut first = Dashboard::start_on(&server.url(), "0.0.0.0:0").await?;
-    let browser = first.open(&format!("/?token={}", first.token())).await?;
-    browser.wait_for("#none", "No locks yet").await?;
-
-    first.process.child.kill().await?;
-    let second = Dashboard::start_on(&server.url(), &format!("0.0.0.0:{}", first.port)).await?;
-    browser.wait_for("form", "access token").await?;
-    let token = second.token();
-    browser
-        .evaluate(&format!(
-            "document.querySelector('input').value = '{token}'"
-        ))
-        .await?;
-    browser.click("button").await?;
-    browser.wait_for("#none", "No locks yet").await?;
-    browser.close().await
-}
-
-/// Returns the body of a request that releases the lock `a`.
-async fn release_body(client: &Client) -> Result<String> {
-    let ticket = &client.inspect("a").await?[0].holders[0].ticket;
-    Ok(json!({ "name": "a", "tickets": [ticket] }).to_string())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn loopback_listener_rejects_foreign_hosts_and_origins() -> Result {
-    let Fixture { server, client } = Fixture::new().await?;
-    let guard = client.lock("a").await?;
-    let release = release_body(&client).await?;
-    let dashboard = Dashboard::start(&server.url()).await?;
-    let port = dashboard.port;
-
-    for host in ["localhost", "127.0.0.1", "[::1]:7117"] {
-        let response = request(port, "GET /locks", &format!("Host: {host}"), "").await?;
-        assert_eq!(response.status, 200, "{host}");
-    }
-    for host in [
-        "evil.example",
-        "127.0.0.1.evil.example",
-        "localhost.evil.example:7117",
-        "",
-    ] {
-        for (route, body) in [("GET /locks", ""), ("POST /release", &release)] {
-            let response = request(port, route, &format!("Host: {host}\r\n{JSON}"), body).await?;
-            assert!(response.status >= 400, "{route} for {host}");
-        }
-    }
-    // Another origin can send a plain-text POST without a CORS preflight, but not JSON.
-    let simple = request(port, "POST /release", "Content-Type: text/plain", &release).await?;
-    assert_eq!(simple.status, 415);
-    let preflight = request(port, "OPTIONS /release", "Origin: http://evil.example", "").await?;
-    assert_eq!(preflight.status, 405);
-    assert!(guard.is_held());
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn public_listener_requires_the_token() -> Result {
-    let Fixture { server, client } = Fixture::new().await?;
-    let guard = client.lock("a").await?;
-    let release = release_body(&client).await?;
-    let dashboard = Dashboard::start_on(&server.url(), "0.0.0.0:0").await?;
-    let (port, token) = (dashboard.port, dashboard.token());
-
-    for route in ["GET /locks", "GET /locks?token="] {
-        assert_eq!(request(port, route, "Accept: */*", "").await?.status, 401);
-    }
-    let route = format!("GET /locks?token={token}");
-    assert_eq!(
-        request(port, &route, "Host: locks.example", "").await?.status,
-        200
-    );
-
-    let route = format!("POST /release?token={token}");
-    let first = request(port, &route, JSON, &release).await?;
-    assert_eq!(first.body, r#"{"released":true}"#);
-    with_timeout("the lock to be lost", guard.lost()).await;
-    let repeated = request(port, &route, JSON, &release).await?;
-    assert_eq!(repeated.body, r#"{"released":false}"#);
-    Ok(())
-}
-
-async fn release_request(client: &Client) -> Result<String> {
-    let lock = client.inspect("*").await?.remove(0);
-    Ok(json!({ "name": lock.name, "tickets": [lock.holders[0].ticket] }).to_string())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn refuses_a_release_from_another_origin() -> Result {
-    let fixture = Fixture::new().await?;
-    let dashboard = Dashboard::start(&fixture.server.url()).await?;
-    let _guard = fixture.client.lock("a").await?;
-    let body = release_request(&fixture.client).await?;
-    for (headers, status, text) in [
-        ("Origin: http://other.invalid", 403, "Origin"),
-        ("Origin: http://localhost:1", 403, "Origin"),
-        ("Origin: null", 403, "Origin"),
-        ("Sec-Fetch-Site: same-site", 403, "Origin"),
-        ("Origin: http://localhost", 200, "true"),
-        (
-            "Origin: https://proxy.invalid\r\nSec-Fetch-Site: same-origin",
-            200,
-            "false",
-        ),
-    ] {
-        let headers = format!("{JSON}\r\n{headers}");
-        let response = request(dashboard.port, "POST /release", &headers, &body).await?;
-        assert_eq!(response.status, status, "{headers}");
-        assert!(response.body.contains(text), "{}", response.body);
-    }
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn read_only_page_shows_escaped_names_and_cannot_release() -> Result {
-    let fixture = Fixture::new().await?;
-    let url = fixture.server.url();
-    let dashboard =
-        Dashboard::start_with(&["--url", &url, "--listen", "127.0.0.1:0", "--read-only"]).await?;
-    let guard = fixture.client.lock("a\u{202e}b").await?;
-    let body = release_request(&fixture.client).await?;
-    let response = request(dashboard.port, "POST /release", JSON, &body).await?;
-    assert_eq!(response.status, 403);
-
-    let browser = dashboard.open("/#/a%E2%80%AEb").await?;
-    browser.wait_for("#holds", "web-3").await?;
-    browser.wait_for("#list", r"a\u{202e}b").await?;
-    for condition in [
-        r"!document.body.innerHTML.includes('\u202e')",
-        "document.querySelector('#holds button').hidden",
-    ] {
-        assert_eq!(browser.evaluate(condition).await?, true, "{condition}");
-    }
-    browser.close().await?;
-    Ok(guard.unlock().await?)
 }
 
 #[tokio::test]
@@ -515,9 +324,9 @@ async fn shows_nested_runs_caches_kept_holds_and_labels() -> Result {
     }
     browser.close().await?;
 
-    let overview = request(dashboard.port, "GET /overview", JSON, "").await?;
+    let overview = dashboard.get("/overview").await?;
     assert!(overview.body.len() < 10_000, "{}", overview.body.len());
-    let all = request(dashboard.port, "GET /locks", JSON, "").await?;
+    let all = dashboard.get("/locks").await?;
     let all: Value = serde_json::from_str(&all.body)?;
     assert!(all["locks"].as_array().is_some_and(|it| it.len() > 5000));
     assert_eq!(
@@ -534,7 +343,7 @@ async fn shows_scheduled_jobs_and_which_are_stopped() -> Result {
     crate::slots::complete(&fixture.client, MARKUP_NAME, 1_000_000_000).await?;
     crate::slots::complete(&fixture.client, "backup", 4_102_444_800).await?;
     let dashboard = Dashboard::start(&fixture.server.url()).await?;
-    let response = request(dashboard.port, "GET /slots", "", "").await?;
+    let response = dashboard.get("/slots").await?;
     assert_eq!(
         serde_json::from_str::<Value>(&response.body)?[1]["status"],
         "future"

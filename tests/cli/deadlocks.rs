@@ -11,8 +11,8 @@ use tokio::sync::{Barrier, oneshot};
 use tokio::task::{JoinHandle, JoinSet, spawn};
 use tokio::time::sleep;
 
-use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
+use crate::harness::dashboard::Dashboard;
 use crate::ls::list;
 use crate::optional_reads::old_hold;
 use crate::{MILLI, Result};

@@ -7,6 +7,7 @@ mod harness;
 
 mod batches;
 mod dashboard;
+mod dashboard_access;
 mod dead_hosts;
 mod deadlocks;
 mod doctor;

@@ -11,8 +11,8 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
+use crate::harness::dashboard::Dashboard;
 use crate::ls::{list, rows};
 use crate::slots::complete;
 

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::dashboard::Dashboard;
 use crate::harness::Fixture;
+use crate::harness::dashboard::Dashboard;
 use crate::ls::{list, rows};
 use crate::slots::complete;
 

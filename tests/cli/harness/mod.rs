@@ -14,6 +14,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use crate::Result;
 
 pub mod browser;
+pub mod dashboard;
 pub mod terminal;
 
 pub const LEASE: Duration = Duration::from_secs(5);

@@ -12,6 +12,7 @@ use crate::*;
 
 struct Dashboard {
     address: String,
+    query: String,
     _process: Child,
 }
 
@@ -23,13 +24,17 @@ impl Dashboard {
         let address = line.as_deref().and_then(|line| line.split('/').nth(2));
         Ok(Self {
             address: address.ok_or("no URL")?.to_owned(),
+            query: line.iter().flat_map(|it| it.rsplit('/').next()).collect(),
             _process: process,
         })
     }
 
     async fn get(&self, route: &str) -> TestResult<Value> {
         let mut stream = TcpStream::connect(&self.address).await?;
-        let request = format!("GET {route} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+        let request = format!(
+            "GET {route}{} HTTP/1.0\r\nHost: localhost\r\n\r\n",
+            self.query
+        );
         stream.write_all(request.as_bytes()).await?;
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;

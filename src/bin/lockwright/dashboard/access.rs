@@ -1,50 +1,60 @@
 //! Access control and security headers.
 //!
-//! Any website can make a visitor's browser send requests to a loopback port. The same-origin
-//! policy stops it from reading responses or posting JSON, unless it points its own host name at
-//! this machine (DNS rebinding). Checking the `Host` header or a token prevents that.
-
-use std::net::IpAddr;
+//! A loopback port is not private: other users of the machine reach it, and so does any website
+//! that points its own host name at this machine (DNS rebinding). So every request needs a token.
 
 use axum::extract::{Request, State};
 use axum::http::header::{CONTENT_SECURITY_POLICY, HOST, ORIGIN, REFERRER_POLICY};
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Response};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+const TOKEN_VARIABLE: &str = "LOCKWRIGHT_DASHBOARD_TOKEN";
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 const LOGIN_PAGE: &str = include_str!("assets/login.html");
 /// The page loads no external resources and cannot be framed.
 const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
     img-src data:; connect-src 'self'; frame-ancestors 'none'";
 
+/// The secret that the query string of each request must carry.
 #[derive(Clone)]
-pub enum Access {
-    /// The `Host` header must be `localhost` or a loopback address.
-    Loopback,
-    /// The query string must carry this token.
-    Token(String),
-}
+pub struct Token(String);
 
-impl Access {
-    pub fn for_address(address: IpAddr) -> Self {
-        if address.is_loopback() {
-            Self::Loopback
-        } else {
-            Self::Token(uuid::Uuid::new_v4().to_string())
-        }
+impl Token {
+    /// Returns the token that the environment sets, or else a random one.
+    pub fn from_env() -> Self {
+        let variable = std::env::var_os(TOKEN_VARIABLE).unwrap_or_default();
+        Self(match trim(&variable.to_string_lossy()) {
+            "" => uuid::Uuid::new_v4().to_string(),
+            fixed => fixed.to_owned(),
+        })
+    }
+
+    pub fn query(&self) -> String {
+        format!("token={}", utf8_percent_encode(&self.0, ESCAPED))
+    }
+
+    /// A form sends a space as `+`, whereas a script leaves the `+` of a base64 token as it is.
+    fn matches(&self, encoded: &str) -> bool {
+        [encoded, &encoded.replace('+', " ")].iter().any(|text| {
+            equals_in_constant_time(trim(&percent_decode_str(text).decode_utf8_lossy()), &self.0)
+        })
     }
 }
 
-pub async fn authorize(State(access): State<Access>, request: Request, next: Next) -> Response {
-    let response = match access {
-        Access::Loopback if has_loopback_host(&request) => next.run(request).await,
-        Access::Loopback => {
-            let message = "unexpected Host header: open the dashboard through localhost\n";
-            (StatusCode::FORBIDDEN, message).into_response()
-        }
-        Access::Token(token) if query_token(&request) == Some(&token) => next.run(request).await,
-        Access::Token(_) => (StatusCode::UNAUTHORIZED, Html(LOGIN_PAGE)).into_response(),
+pub async fn authorize(State(token): State<Token>, request: Request, next: Next) -> Response {
+    let options = request.uri().query().unwrap_or_default().split('&');
+    let offered = Vec::from_iter(options.filter_map(|option| option.strip_prefix("token=")));
+    let response = if offered.iter().any(|it| token.matches(it)) {
+        next.run(request).await
+    } else {
+        let notice = match offered[..] {
+            [] => "",
+            _ => "That token is wrong, or the dashboard has restarted with a new one.",
+        };
+        let page = LOGIN_PAGE.replace("<!-- notice -->", notice);
+        (StatusCode::UNAUTHORIZED, Html(page)).into_response()
     };
     let headers = [
         (CONTENT_SECURITY_POLICY, POLICY),
@@ -71,15 +81,12 @@ pub fn is_cross_origin(headers: &HeaderMap) -> bool {
     }
 }
 
-fn query_token(request: &Request) -> Option<&str> {
-    request.uri().query()?.strip_prefix("token=")
+/// Removes what a secret file, an environment file or the clipboard adds.
+fn trim(token: &str) -> &str {
+    token.trim_matches(|it: char| it.is_whitespace() || matches!(it, '"' | '\''))
 }
 
-fn has_loopback_host(request: &Request) -> bool {
-    let header = request.headers().get(HOST);
-    let Some(authority) = header.and_then(|host| Authority::try_from(host.as_bytes()).ok()) else {
-        return false;
-    };
-    let address = authority.host().trim_matches(['[', ']']).parse::<IpAddr>();
-    authority.host() == "localhost" || address.is_ok_and(|address| address.is_loopback())
+fn equals_in_constant_time(left: &str, right: &str) -> bool {
+    let difference = left.bytes().zip(right.bytes()).fold(0, |bits, (a, b)| bits | (a ^ b));
+    left.len() == right.len() && difference == 0
 }

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 
 use crate::exit::{self, CliError, Result};
 use crate::output;
-use access::Access;
+use access::Token;
 use handoffs::HandoffHistory;
 use jobs::Jobs;
 use owners::OwnerIds;
@@ -33,9 +33,12 @@ mod trend;
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// Serve a live web dashboard of holders, waiters and deadlocks
+///
+/// Every request needs the access token in the printed URL. It changes on each start, unless you set
+/// LOCKWRIGHT_DASHBOARD_TOKEN to a long random text.
 #[derive(clap::Args)]
 pub struct Dashboard {
-    /// Address to listen on. A non-loopback address requires the access token in the printed URL
+    /// Address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7117")]
     listen: SocketAddr,
     /// Show locks, but refuse to release them
@@ -55,8 +58,8 @@ impl Dashboard {
             CliError::new(exit::ERROR, message)
         })?;
         let address = listener.local_addr()?;
-        let access = Access::for_address(address.ip());
-        output::stdout(&(page_url(address, &access) + "\n"));
+        let token = Token::from_env();
+        output::stdout(&(page_url(address, &token) + "\n"));
 
         let router = routes::router(AppState {
             backend_label: backend_label(url).to_owned(),
@@ -70,23 +73,20 @@ impl Dashboard {
         });
         axum::serve(
             listener,
-            router.layer(from_fn_with_state(access, access::authorize)),
+            router.layer(from_fn_with_state(token, access::authorize)),
         )
         .await?;
         Ok(exit::SUCCESS)
     }
 }
 
-fn page_url(address: SocketAddr, access: &Access) -> String {
+fn page_url(address: SocketAddr, token: &Token) -> String {
     let host = if address.ip().is_unspecified() {
         format!("{}:{}", gethostname().display(), address.port())
     } else {
         address.to_string()
     };
-    match access {
-        Access::Loopback => format!("http://{host}/"),
-        Access::Token(token) => format!("http://{host}/?token={token}"),
-    }
+    format!("http://{host}/?{}", token.query())
 }
 
 /// Strips the scheme, credentials and options from a backend URL.
