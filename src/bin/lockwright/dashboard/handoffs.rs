@@ -36,10 +36,14 @@ impl Serialize for Bucket {
     }
 }
 
-/// Returns the direction of the wait time and of the handoff rate.
+/// Returns the direction of the wait time, in the whole milliseconds that the chart shows, and of the
+/// handoff rate.
 pub fn trends(buckets: &[Bucket]) -> [Trend; 2] {
     let trend = |value: fn(&Bucket) -> f64| Trend::of(&Vec::from_iter(buckets.iter().map(value)));
-    [trend(|it| it.mean_wait_ms), trend(|it| it.count.into())]
+    [
+        trend(|it| it.mean_wait_ms.round()),
+        trend(|it| it.count.into()),
+    ]
 }
 
 impl HandoffHistory {
@@ -90,4 +94,18 @@ impl HandoffHistory {
 
 fn current_index() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / BUCKET_SECONDS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_that_are_shown_as_zero_are_steady() {
+        let buckets = [0.1, 0.1, 0.4, 0.4].map(|mean_wait_ms| Bucket {
+            mean_wait_ms,
+            count: 9,
+        });
+        assert_eq!(trends(&buckets), [Trend::Steady; 2]);
+    }
 }

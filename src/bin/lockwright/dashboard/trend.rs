@@ -16,7 +16,8 @@ pub enum Trend {
 }
 
 impl Trend {
-    /// Compares the recent values with the earlier ones. A short history is split in half.
+    /// Compares the recent values with the earlier ones. A short history is split in half. The
+    /// latest value must agree, because the page shows it beside the direction.
     pub fn of(values: &[f64]) -> Self {
         let recent_count = RECENT_BUCKETS.min(values.len() / 2);
         if recent_count == 0 {
@@ -25,9 +26,10 @@ impl Trend {
         let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
         let (earlier, recent) = values.split_at(values.len() - recent_count);
         let (earlier, recent) = (mean(earlier), mean(recent));
-        if recent > GROWING_ABOVE * earlier {
+        let latest = values[values.len() - 1];
+        if recent > GROWING_ABOVE * earlier && latest > earlier {
             Self::Growing
-        } else if recent < FALLING_BELOW * earlier {
+        } else if recent < FALLING_BELOW * earlier && latest < earlier {
             Self::Falling
         } else {
             Self::Steady
@@ -49,6 +51,8 @@ mod tests {
             (&[1.0, 10.0, 100.0], Growing),
             (&[0.0, 0.0, 5.0, 9.0], Growing),
             (&[9.0, 5.0, 0.0, 0.0], Falling),
+            (&[0.0, 0.0, 1.0, 0.0], Steady),
+            (&[9.0, 9.0, 0.0, 10.0], Steady),
             (&spike, Growing),
         ] {
             assert_eq!(Trend::of(values), trend, "{values:?}");
