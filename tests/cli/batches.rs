@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use client_support::clients::wait_for_waiters;
+use futures_util::future::try_join_all;
 use lockwright::{Client, Guard, LockError};
 use support::time::with_timeout;
 use tokio::spawn;
@@ -50,11 +51,14 @@ async fn ls_folds_each_write_in_a_terminal_unless_it_has_a_pattern() -> Result {
     let fixture = Fixture::new().await?;
     let _guards = start_writes(&fixture).await?;
     let expected = [
+        "eu:paths:100 web-1 holds",
+        "eu:paths:100 api",
+        "eu:paths:101 web-1 holds",
+        "eu:paths:101 api",
         "order:1 web-1 holds",
         "order:2 web-1 holds",
         "order:3 web-1 holds",
-        "eu:paths:* web-1 holds 300 locks",
-        "eu:paths:* api waits for 2 locks",
+        "eu:paths:* web-1 holds 298 locks",
         "eu:paths:* web-2 holds 12 locks",
     ];
     let mut folded = terminal_rows(&fixture, "").await?;
@@ -76,6 +80,25 @@ async fn ls_folds_each_write_in_a_terminal_unless_it_has_a_pattern() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn locks_for_which_one_task_waits_stay_folded() -> Result {
+    let fixture = Fixture::new().await?;
+    let names = Vec::from_iter((0..9).map(|n| format!("db:{n}")));
+    let _guard = fixture.client.lock_all(&names).await?;
+    let other = Client::connect(fixture.server.url()).name("api").await?;
+    let waits = names[..5].iter().map(|name| other.lock(name).lock());
+    spawn(try_join_all(waits));
+    for name in &names[..5] {
+        wait_for_waiters(&fixture.client, name, 1).await;
+    }
+    let rows = terminal_rows(&fixture, "").await?;
+    for state in ["holds 4 locks", "holds 5 locks", "api waits for 5 locks"] {
+        assert!(rows.iter().any(|row| row.contains(state)), "{rows:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn dashboard_folds_each_write_into_a_row_that_opens() -> Result {
     let fixture = Fixture::new().await?;
     let guards = start_writes(&fixture).await?;
@@ -84,9 +107,9 @@ async fn dashboard_folds_each_write_into_a_row_that_opens() -> Result {
     let dashboard = Dashboard::start(&fixture.server.url()).await?;
     let page = dashboard.open("/").await?;
     page.wait_for("#why", "315 locks held, 2 waiters").await?;
-    assert_eq!(page.evaluate(ROW_COUNT).await?, 6);
+    assert_eq!(page.evaluate(ROW_COUNT).await?, 8);
     for text in [
-        "300 locks · web-1",
+        "298 locks · web-1",
         "12 locks · web-2",
         "1 cached key",
         "order:3",
@@ -109,7 +132,7 @@ async fn dashboard_folds_each_write_into_a_row_that_opens() -> Result {
     page.wait_for("#lock h2", "eu:paths:400").await?;
     page.click("#holds button").await?;
     page.wait_for("#ask", "web-2 loses the lock now.").await?;
-    page.click("#yes").await?;
+    page.click_deliberately("#yes").await?;
     with_timeout("the lock to be lost", guards[1].lost()).await;
     page.close().await
 }

@@ -20,7 +20,7 @@ use crate::harness::dashboard::Dashboard;
 use crate::harness::{Fixture, closed_port};
 
 /// Lock names are untrusted input.
-const MARKUP_NAME: &str = "<img src=x>";
+pub const MARKUP_NAME: &str = "<img src=x>";
 
 /// Acquires two locks in order, and returns whether the first was lost.
 async fn acquire_both(
@@ -95,12 +95,12 @@ async fn shows_a_deadlock_and_breaks_it_after_confirmation() -> Result {
 
     browser.click("#holds button").await?;
     browser.wait_for("#ask", "payments loses the lock now.").await?;
-    browser.wait_for("#ask", "returns acquires it.").await?;
+    browser.wait_for("#ask", "returns is waiting, and may acquire it.").await?;
     assert!(
         !payments.is_finished() && !returns.is_finished(),
         "released before confirmation"
     );
-    browser.click("#yes").await?;
+    browser.click_deliberately("#yes").await?;
     assert!(!with_timeout("returns to finish", returns).await??);
     assert!(with_timeout("payments to finish", payments).await??);
     browser.wait_for("#verdict", "Nothing is stuck").await?;
@@ -166,7 +166,7 @@ async fn names_the_client_of_each_owner_and_leaves_caches_out_of_waits() -> Resu
     }
 
     let browser = dashboard.open("/#/account").await?;
-    browser.wait_for("#server", "namespace shop").await?;
+    browser.wait_for("#source", "namespace shop").await?;
     browser.wait_for("#holds", "host-1").await?;
     browser.wait_for("#queue li:first-child", "host-2").await?;
     browser.wait_for("#queue li:last-child", "host-3").await?;
@@ -178,7 +178,10 @@ async fn names_the_client_of_each_owner_and_leaves_caches_out_of_waits() -> Resu
     assert!(!browser.has_text("#list", "host-2 waits").await?);
     browser.click("#holds button").await?;
     browser
-        .wait_for("#ask", "host-1 loses the lock now.host-2 acquires it.")
+        .wait_for(
+            "#ask",
+            "host-1 loses the lock now.Any of 2 waiters may acquire it.",
+        )
         .await?;
     browser.close().await?;
 
@@ -203,7 +206,7 @@ async fn releases_a_lock_on_a_backend_without_leases() -> Result {
     assert!(!browser.has_text("#holds", "NaN").await?);
     browser.click("#holds button").await?;
     browser.wait_for("#ask", "report loses the lock now.").await?;
-    browser.click("#yes").await?;
+    browser.click_deliberately("#yes").await?;
     with_timeout("the lock to be lost", guard.lost()).await;
     browser.close().await
 }
@@ -338,28 +341,38 @@ async fn shows_nested_runs_caches_kept_holds_and_labels() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn shows_scheduled_jobs_and_which_are_stopped() -> Result {
-    let fixture = Fixture::new().await?;
-    crate::slots::complete(&fixture.client, MARKUP_NAME, 1_000_000_000).await?;
-    crate::slots::complete(&fixture.client, "backup", 4_102_444_800).await?;
-    let dashboard = Dashboard::start(&fixture.server.url()).await?;
-    let response = dashboard.get("/slots").await?;
-    assert_eq!(
-        serde_json::from_str::<Value>(&response.body)?[1]["status"],
-        "future"
+async fn ring_tells_similar_names_apart_and_shows_labels() -> Result {
+    const FAMILY: &str = "👨‍👩‍👧";
+    let server = Server::start();
+    let client = Client::connect(server.url()).name("billing").await?;
+    let name = |n: usize| format!("customer:100{}:invoice", n % 3 + 1);
+    let label = |n| format!("monthly run {n}");
+    let barrier = Arc::new(Barrier::new(3));
+    for n in 0..3 {
+        let [own, next] = [n, n + 1].map(|it| client.lock(name(it)).label(label(n)));
+        let barrier = barrier.clone();
+        spawn(async move {
+            let _own = own.await?;
+            barrier.wait().await;
+            next.await
+        });
+    }
+    let dashboard = Dashboard::start(&server.url()).await?;
+    let page = dashboard.open("/").await?;
+    for n in 0..3 {
+        page.wait_for("#rings", &label(n)).await?;
+    }
+    let texts = "[...document.querySelectorAll('#rings a text')].map(it => it.textContent)";
+    let texts = page.evaluate(texts).await?.to_string();
+    assert!(
+        ["1001", "1002", "1003"].iter().all(|it| texts.contains(it)),
+        "{texts}"
     );
 
-    let page = dashboard.open("/").await?;
-    page.wait_for("#verdict", "1 scheduled job stopped").await?;
-    page.wait_for("#jobs[open] tbody tr", "lockwright reset-slot backup").await?;
-    assert!(!page.has_text("#jobs", MARKUP_NAME).await?);
-    page.click("#jobs button").await?;
-    page.wait_for(
-        "#jobs tr + tr",
-        &format!("{MARKUP_NAME}2001-09-09T01:46:40Z"),
-    )
-    .await?;
-    fixture.run("reset-slot backup --yes").await?.assert_code(0);
-    page.wait_for("#verdict", "Nothing is stuck").await?;
+    let families = page.evaluate(&format!("shorten(['a' + '{FAMILY}'.repeat(9)], 4)[0]")).await?;
+    assert_eq!(families, format!("a{FAMILY}{FAMILY}…"));
+    // These differ in two places, which no single cut can show.
+    let distinct = "new Set(shorten(['a1', 'a2', 'b1', 'b2'].map(it => it[0] + '-'.repeat(30) + it[1]), 14)).size";
+    assert_eq!(page.evaluate(distinct).await?, 4);
     page.close().await
 }

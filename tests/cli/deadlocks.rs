@@ -103,7 +103,7 @@ async fn dashboard_shows_a_cycle_in_one_process_until_a_lock_is_released() -> Re
     page.wait_for("#holds", "waits for stock").await?;
 
     page.click("#holds button").await?;
-    page.click("#yes").await?;
+    page.click_deliberately("#yes").await?;
     let results = with_timeout("the calls", try_join_all(calls)).await?;
     assert!(results[0].is_err() && results[1].is_ok(), "{results:?}");
     page.wait_for("#verdict", "Nothing is stuck").await?;

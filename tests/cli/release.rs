@@ -1,6 +1,9 @@
 //! `lockwright release`.
 
-use client_support::clients::wait_until_no_locks;
+use client_support::clients::{wait_for_waiters, wait_until_no_locks};
+use lockwright::Client;
+use support::proxy::{Fault, Proxy};
+use tokio::spawn;
 
 use crate::Result;
 use crate::harness::Fixture;
@@ -56,4 +59,28 @@ async fn name_with_a_wildcard_is_released_without_a_scan() -> Result {
     fixture.run("release a* --yes").await?.assert_error(0, r#"released lock "a*""#);
     assert_eq!(fixture.server.command_calls(&["scan"]), 0);
     Ok(similar.unlock().await?)
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn lost_reply_leaves_the_outcome_open_and_names_the_holder() -> Result {
+    let fixture = Fixture::new().await?;
+    let _guard = fixture.client.lock("a").await?;
+    let next = Client::connect(fixture.server.url()).name("next").await?;
+    let _waiter = spawn(next.lock("a").lock());
+    wait_for_waiters(&fixture.client, "a", 1).await;
+    let proxy = Proxy::to(fixture.server.port());
+    let ticket = &fixture.client.inspect("a").await?[0].holders[0].ticket;
+    proxy.inject(ticket, Fault::TruncateReply(0), usize::MAX);
+
+    let outcome = fixture
+        .run(&format!(
+            "release a --yes --url {}?unavailable_after=4s",
+            proxy.url()
+        ))
+        .await?;
+    outcome.assert_error(125, r#"lock "a" may or may not have been released"#);
+    outcome.assert_error(125, "It is now held by next");
+    assert!(!outcome.stderr.contains("retry later"), "{outcome:?}");
+    Ok(())
 }

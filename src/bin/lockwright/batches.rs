@@ -1,9 +1,9 @@
 //! Folds the locks of a `write_all` or `lock_all`, which would otherwise take a row each.
 //!
 //! The backend does not know which locks were acquired together. A *batch* is therefore the
-//! exclusive locks that have the same holder and the same prefix up to a colon.
+//! exclusive locks that have the same holder, the same waiters and the same prefix up to a colon.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockwright::TicketInfo;
 use serde::{Serialize, Serializer};
@@ -27,10 +27,26 @@ pub struct Batch<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct BatchKey<'a> {
     prefix: &'a str,
-    /// An owner can act through several clients.
+    holder: Party<'a>,
+    /// A contended lock thus has its own row, unless one task waits for many.
+    waiters: BTreeSet<Party<'a>>,
+    status: Option<Status>,
+}
+
+/// An owner can act through several clients.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Party<'a> {
     client: &'a str,
     actor: Actor<'a>,
-    status: Option<Status>,
+}
+
+impl<'a> Party<'a> {
+    fn of(ticket: &'a TicketInfo) -> Self {
+        Self {
+            client: &ticket.client,
+            actor: Actor::of(ticket),
+        }
+    }
 }
 
 pub fn find<'a>(reports: &[&'a Report]) -> Vec<Batch<'a>> {
@@ -77,8 +93,8 @@ fn batch_key(report: &Report) -> Option<BatchKey<'_>> {
     let holder = report.sole_holder()?;
     Some(BatchKey {
         prefix: report.lock.name.split_once(':')?.0,
-        client: &holder.client,
-        actor: Actor::of(holder),
+        holder: Party::of(holder),
+        waiters: report.lock.waiters.iter().map(Party::of).collect(),
         status: report.status,
     })
 }

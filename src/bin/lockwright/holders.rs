@@ -5,14 +5,30 @@ use lockwright::{Client, LockError, TicketInfo};
 
 use crate::output::escape_controls;
 
+#[derive(Debug, thiserror::Error)]
+pub enum RevokeError {
+    /// No hold was revoked.
+    #[error(transparent)]
+    Lookup(#[from] LockError),
+    /// The backend may have revoked some or all of the holds. Has the cause.
+    #[error("{0}")]
+    Unconfirmed(String),
+}
+
 /// Revokes only the given holds, so that a client that acquired the lock while the operator was
 /// deciding keeps it. Returns whether any of them still existed.
-pub async fn revoke(client: &Client, name: &str, tickets: &[String]) -> Result<bool, LockError> {
+pub async fn revoke(client: &Client, name: &str, tickets: &[String]) -> Result<bool, RevokeError> {
     let Some(mut lock) = find_lock(client, name).await? else {
         return Ok(false);
     };
     lock.holders.retain(|holder| tickets.contains(&holder.ticket));
-    client.force_release(&lock).await?;
+    client.force_release(&lock).await.map_err(|error| {
+        RevokeError::Unconfirmed(match error {
+            // Its message advises a retry, which could release the next holder.
+            LockError::Unavailable(cause) => cause,
+            error => error.to_string(),
+        })
+    })?;
     Ok(!lock.holders.is_empty())
 }
 

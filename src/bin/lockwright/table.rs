@@ -165,11 +165,7 @@ fn batch_rows(batch: &Batch) -> Vec<Row> {
         waits.entry(&waiter.client).or_default().push(waiter);
     }
     for (client, tickets) in waits {
-        let is_awaited = |it: &&&Report| it.lock.waiters.iter().any(|it| it.client == *client);
-        let state = match batch.locks.iter().filter(is_awaited).count() {
-            1 => "waits for 1 lock".to_owned(),
-            count => format!("waits for {count} locks"),
-        };
+        let state = format!("waits for {} locks", batch.locks.len());
         rows.push(row(holders::name_in(client), state, &tickets));
     }
     rows

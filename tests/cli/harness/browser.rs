@@ -1,7 +1,7 @@
 //! Controls headless Chromium through WebDriver.
 
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use serde_json::{Value, json};
@@ -13,6 +13,16 @@ use tokio::time::sleep;
 
 use super::Running;
 use crate::{MILLI, Result};
+
+/// The page ignores a click that comes sooner after one that has opened or closed its dialog.
+const DOUBLE_TAP: Duration = Duration::from_millis(500);
+
+/// A position in the viewport, in CSS pixels.
+#[derive(Clone, Copy, serde::Deserialize, serde::Serialize)]
+pub struct Point {
+    pub x: f64,
+    pub y: f64,
+}
 
 pub struct Browser {
     driver: Running,
@@ -95,6 +105,78 @@ impl Browser {
             .expect("an element ID");
         self.call("POST", &format!("/element/{id}/click"), json!({})).await?;
         Ok(())
+    }
+
+    /// Clicks as a user who has read the page first.
+    pub async fn click_deliberately(&self, selector: &str) -> Result {
+        sleep(DOUBLE_TAP + 50 * MILLI).await;
+        self.click(selector).await
+    }
+
+    /// Runs a command of the DevTools protocol.
+    async fn devtools(&self, command: &str, parameters: Value) -> Result {
+        let request = json!({ "cmd": command, "params": parameters });
+        self.call("POST", "/goog/cdp/execute", request).await.map(drop)
+    }
+
+    /// Switches to a touch screen of 390 by 720 pixels.
+    pub async fn become_phone(&self) -> Result {
+        let screen = json!({ "width": 390, "height": 720, "deviceScaleFactor": 1, "mobile": true });
+        self.devtools("Emulation.setDeviceMetricsOverride", screen).await?;
+        self.devtools(
+            "Emulation.setTouchEmulationEnabled",
+            json!({ "enabled": true }),
+        )
+        .await
+    }
+
+    pub async fn center_of(&self, selector: &str) -> Result<Point> {
+        let expression = format!(
+            "(box => ({{ x: box.x + box.width / 2, y: box.y + box.height / 2 }}))\
+             (document.querySelector({selector:?}).getBoundingClientRect())"
+        );
+        Ok(serde_json::from_value(self.evaluate(&expression).await?)?)
+    }
+
+    /// Taps twice. The events' timestamps are 150 ms apart, however slowly they are delivered.
+    pub async fn double_tap(
+        &self,
+        first: Point,
+        second: impl AsyncFnOnce() -> Result<Point>,
+    ) -> Result {
+        sleep(DOUBLE_TAP + 50 * MILLI).await;
+        let start = UNIX_EPOCH.elapsed()?;
+        self.tap(first, start).await?;
+        sleep(150 * MILLI).await;
+        self.tap(second().await?, start + 150 * MILLI).await
+    }
+
+    /// Returns once the page has received the click.
+    async fn tap(&self, point: Point, since_epoch: Duration) -> Result {
+        self.evaluate(
+            "(window.clicked = new Promise(done => addEventListener('click', done, true)), 0)",
+        )
+        .await?;
+        for (kind, points) in [("touchStart", json!([point])), ("touchEnd", json!([]))] {
+            let event = json!({ "type": kind, "touchPoints": points, "timestamp": since_epoch.as_secs_f64() });
+            self.devtools("Input.dispatchTouchEvent", event).await?;
+        }
+        self.evaluate("clicked.then(() => 0)").await.map(drop)
+    }
+
+    /// Types into the search field, and replaces its text.
+    pub async fn search(&self, text: &str) -> Result {
+        self.evaluate(&format!("(find.value = {text:?}, find.oninput())"))
+            .await
+            .map(drop)
+    }
+
+    /// Returns the text that is rendered, without that of hidden or collapsed elements.
+    pub async fn visible_text(&self, selector: &str) -> Result<String> {
+        let text = self
+            .evaluate(&format!("document.querySelector({selector:?}).innerText"))
+            .await?;
+        Ok(serde_json::from_value(text)?)
     }
 
     pub async fn close(mut self) -> Result {

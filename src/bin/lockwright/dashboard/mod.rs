@@ -25,6 +25,7 @@ mod access;
 mod handoffs;
 mod jobs;
 mod owners;
+mod pacer;
 mod poller;
 mod routes;
 mod trend;

@@ -9,6 +9,7 @@ use lockwright::{Client, LockError, cli_support};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::pacer::Pacer;
 use crate::analysis::{Analysis, Analyzer, find_standbys};
 
 /// The snapshot is discarded after this long without a request.
@@ -54,6 +55,7 @@ impl Poller {
 
 async fn poll(client: Client, demand: Arc<Notify>, latest: watch::Sender<Option<Snapshot>>) {
     let mut analyzer = Analyzer::default();
+    let mut pacer = Pacer::new(PAUSE_FACTOR);
     loop {
         if timeout(IDLE_TIMEOUT, demand.notified()).await.is_err() {
             latest.send_replace(None);
@@ -62,7 +64,7 @@ async fn poll(client: Client, demand: Arc<Notify>, latest: watch::Sender<Option<
         let started = Instant::now();
         let scan = cli_support::scan(&client, "*").await;
         let pause = match scan {
-            Ok(_) => PAUSE_FACTOR * started.elapsed(),
+            Ok(_) => pacer.pause_after(started.elapsed()),
             Err(_) => Duration::ZERO,
         };
         // The records of jobs are read during the pause. They cost the backend little, and rare scans

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use axum::extract::State;
+use axum::http::header::AGE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
@@ -22,8 +23,7 @@ use super::trend::Trend;
 use crate::analysis::{Deadlock, Report};
 use crate::batches::{self, Batch};
 use crate::caches::{self, Group, Grouped};
-use crate::holders;
-use crate::slots::Job;
+use crate::holders::{self, RevokeError};
 
 pub struct AppState {
     pub client: Client,
@@ -103,8 +103,13 @@ async fn list(state: Arc<AppState>, group: fn(&[Report]) -> Grouped) -> Result<R
     Ok(Json(response).into_response())
 }
 
-async fn slots(State(state): State<Arc<AppState>>) -> Result<Json<Vec<Job>>, ApiError> {
-    Ok(Json(state.jobs.list(&state.client).await?))
+async fn slots(State(state): State<Arc<AppState>>) -> Result<Response, ApiError> {
+    let listing = state.jobs.list(&state.client).await?;
+    Ok((
+        [(AGE, listing.taken_at.elapsed().as_secs())],
+        Json(listing.jobs),
+    )
+        .into_response())
 }
 
 #[derive(Deserialize)]
@@ -138,6 +143,8 @@ enum ApiError {
     CrossOrigin,
     #[error(transparent)]
     Backend(#[from] LockError),
+    #[error(transparent)]
+    Revoke(#[from] RevokeError),
 }
 
 impl IntoResponse for ApiError {
@@ -145,8 +152,10 @@ impl IntoResponse for ApiError {
         let status = match self {
             Self::ScanInProgress => StatusCode::SERVICE_UNAVAILABLE,
             Self::ReadOnly | Self::CrossOrigin => StatusCode::FORBIDDEN,
-            Self::Backend(_) => StatusCode::BAD_GATEWAY,
+            Self::Backend(_) | Self::Revoke(_) => StatusCode::BAD_GATEWAY,
         };
-        (status, Json(json!({ "error": self.to_string() }))).into_response()
+        let may_have_released = matches!(self, Self::Revoke(RevokeError::Unconfirmed(_)));
+        let body = json!({ "error": self.to_string(), "may_have_released": may_have_released });
+        (status, Json(body)).into_response()
     }
 }

@@ -3,6 +3,7 @@ const NOTABLE = 3_000  // a holder's own wait is shown once it has lasted this l
 const CALM = 3_000     // rows change places no more often than this, and never under the pointer
 const MOST = 200       // so many are listed of a long queue
 const SHORT = 10_000    // shorter waits do not decide the order of the rows
+const DOUBLE = 500     // a second click this soon is part of a double tap
 const STATES = { deadlock: 'dead', unresponsive: 'silent', stalled: 'still' } // the server's statuses as CSS classes
 const TRENDS = { growing: '↗ growing', falling: '↘ falling', steady: '→ steady' }
 const WORDS = { dead: 'Deadlock', silent: 'Holder unresponsive', still: 'Stalled', good: 'Running' }
@@ -15,7 +16,6 @@ const icon = (svg, name) => { if (svg.was !== name) $('use', svg).setAttribute('
 const many = (n, one, more = one + 's') => `${n.toLocaleString('en')} ${n === 1 ? one : more}`
 const pad = n => String(Math.floor(n)).padStart(2, '0')
 const escape = text => printable(text).replace(/[&<>"]/g, c => `&#${c.charCodeAt()};`)
-const middle = (text, most) => text.length <= most ? text : text.slice(0, most / 2 - 1) + '…' + text.slice(-most / 2)
 const link = name => '#/' + encodeURIComponent(name)
 const narrow = matchMedia('(max-width: 760px)')
 
@@ -28,10 +28,23 @@ function span(ms) {
   return `${Math.floor(s / 86400)}d ${pad(s / 3600 % 24)}h`
 }
 
+/// Cuts each text to `most` characters, around the place where it differs from the most similar one.
+function shorten(texts, most) {
+  const all = texts.map(text => Array.from(new Intl.Segmenter().segment(text), part => part.segment))
+  const cut = all.map(own => {
+    const differs = Math.max(...all.map(other => own.findIndex((letter, i) => letter !== other[i])))
+    const from = differs < most - 3 ? 0 : Math.max(0, Math.min(differs - most / 2, own.length - most)), kept = own.slice(from, from + most)
+    if (from) kept[0] = '…'
+    if (from + most < own.length) kept[most - 1] = '…'
+    return kept.join('')
+  })
+  return cut.map((text, i) => texts[cut.indexOf(text)] === texts[i] ? text : `${text} ${i + 1}`)
+}
+
 // ---- What the server said, and what it means ----
 
 let now = 0, locks = new Map, waits = new Map, names = new Map, groups = [], batches = [], circles = [], past = [], trends = [], heard = 0, lost = '', server = '', age = 0
-let readOnly = false, ownerIds = {}, jobs = [], jobsError = ''
+let readOnly = false, ownerIds = {}, namespace = '', jobs = [], jobsError = '', jobsRead = 0
 const opened = Date.now()
 const normal = new Set(JSON.parse(localStorage.getItem('lockwright normal') ?? '[]'))
 
@@ -40,7 +53,8 @@ function take(data) {
   now = Math.abs(data.now - now - 1000) < 500 ? now + 1000 : data.now
   past = data.past ?? []
   trends = data.trends
-  server = (data.server ?? '') + (data.namespace ? ` · namespace ${data.namespace}` : '')
+  server = data.server ?? ''
+  namespace = data.namespace
   ownerIds = data.owner_ids
   age = data.age
   readOnly = data.read_only
@@ -63,7 +77,7 @@ function take(data) {
     }
   }
   circles = data.deadlocks.map(({ since, cycle }) => Object.assign(cycle.map(step =>
-    ({ client: names.get(identity(step.holder)), lock: locks.get(step.waits_for) })), { since }))
+    ({ client: names.get(identity(step.holder)), label: step.holder.label, lock: locks.get(step.waits_for) })), { since }))
   // A task that waits within its client is in no queue, so only the cycle tells of its wait.
   for (const circle of circles) for (const { lock } of circle) Object.assign(lock, { circle, first: Math.min(lock.first, circle.since) })
   for (const { cycle } of data.deadlocks) for (const step of cycle) {
@@ -135,6 +149,8 @@ function reader(tickets) {
 }
 
 const titleOf = name => locks.get(name)?.title ?? name
+const outage = () => lost + (heard ? '\nShowing the last known state.' : '')
+const jobsWith = status => jobs.filter(job => job.status === status)
 const markOf = lock => lock?.has_standbys ? 'good' : lock?.state ?? ''
 const count = lock => lock.holds.length
 const queued = lock => lock.queue.length
@@ -167,12 +183,13 @@ function drawTop() {
     if (lock.has_standbys) standbys += queued(lock); else waiters += queued(lock)
   }
   const names = sick.sort((a, b) => a.first - b.first).slice(0, 3).map(lock => titleOf(lock.name)).join(', ')
-  const stopped = jobs.filter(job => job.status === 'future')
+  const stopped = jobsWith('future'), ahead = jobsWith('ahead')
   const worst = lost ? 'lost' : Object.keys(tally).find(kind => tally[kind]) ?? (stopped.length ? 'still' : 'good')
   const time = new Date(heard || opened).toLocaleTimeString('en-GB')
   const title = lost ? `No response since ${time}`
     : circles.length ? (circles.length > 1 ? `${circles.length} deadlocks` : 'Deadlock')
-    : wrong ? `${many(wrong, 'lock')} to check` : stopped.length ? `${many(stopped.length, 'scheduled job')} stopped` : 'Nothing is stuck'
+    : wrong ? `${many(wrong, 'lock')} to check` : stopped.length ? `${many(stopped.length, 'scheduled job')} stopped` : ahead.length ? 'No lock is stuck' : 'Nothing is stuck'
+  const hint = ahead.length ? `${ahead.length > 1 ? many(ahead.length, 'job') : `The job “${ahead[0].name}”`} may be skipped, because of a record that is ahead of the clock.` : ''
   const keys = is_cache => groups.reduce((sum, group) => sum + (group.is_cache === is_cache ? group.keys : 0), 0)
   const totals = locks.size ? `${many(locks.size - groups.length - batches.length + keys(false), 'lock')} held, ${many(waiters, 'waiter')}` +
     (standbys ? `, ${standbys} on standby` : '') + (keys(true) ? `, ${many(keys(true), 'cached key')}` : '') : ''
@@ -181,10 +198,12 @@ function drawTop() {
   put($('#brief span'), title)
   icon($('#brief svg'), worst)
   $('#verdict').className = $('#brief').className = worst === 'lost' ? 'dead' : worst
-  put($('#why'), lost ? lost + (heard ? '\nShowing the last known state.' : '') : circles.length ? story(circles[0]) : wrong ? names + (sick.length > 3 ? ` and ${sick.length - 3} more` : '') : totals)
+  const why = circles.length ? story(circles[0]) : wrong ? names + (sick.length > 3 ? ` and ${sick.length - 3} more` : '') : totals
+  put($('#why'), lost ? outage() : [why, hint].filter(Boolean).join('\n'))
   put($('#verdict small'), lost ? span(Date.now() - (heard || opened)) : circles.length ? span(now - circles[0].since) : '')
   put($('#server'), server)
-  put($('#totals'), (readOnly ? ' (read-only)' : '') + (age > 5000 ? `, ${span(age)} ago` : '') + (wrong && !lost ? ` · ${totals}` : ''))
+  put($('#scope'), (namespace ? ` · namespace ${namespace}` : '') + (readOnly ? ' (read-only)' : '') + (age > 5000 ? `, ${span(age)} ago` : ''))
+  put($('#totals'), wrong && !lost ? ` · ${totals}` : '')
   document.title = (worst === 'good' ? '' : title + ' · ') + 'lockwright'
   document.body.classList.toggle('old', !!lost)
   const colour = { good: '1f6d78', dead: 'd0452b', lost: '888' }[worst] ?? 'd08a10'
@@ -215,23 +234,25 @@ function story(circle) {
 }
 
 function drawRing(box, circle) {
-  const key = circle ? circle.map(step => step.client + ' ' + step.lock.name).join(' ') : ''
+  const key = circle ? circle.map(step => labelled(step) + ' ' + step.lock.name).join(' ') : ''
   if (box.was === key) return
   box.was = key
   if (!circle) return box.replaceChildren()
   const n = circle.length, two = n === 2, r = two ? 47 : 62, cx = 192, cy = two ? 82 : 104
   const at = (turn, far = r) => [cx + far * Math.cos(turn), cy + far * Math.sin(turn)].map(x => x.toFixed(1))
   const start = two ? Math.PI : -Math.PI / 2, step = 2 * Math.PI / n
-  const label = (turn, text, most) => {
-    const [x, y] = at(turn, r + 15), side = Math.cos(turn)
-    return `<text x="${x}" y="${+y + 4.5 + 3 * Math.sin(turn)}" text-anchor="${side > .2 ? 'start' : side < -.2 ? 'end' : 'middle'}">${escape(middle(text, most))}</text>`
+  const label = (turn, text, below) => {
+    const [x, y] = at(turn, r + 15), side = Math.cos(turn), drop = below ? 10 * Math.sin(turn) - 2.5 : 3 * Math.sin(turn) + 4.5
+    return `<text x="${x}" y="${+y + drop}" text-anchor="${side > .2 ? 'start' : side < -.2 ? 'end' : 'middle'}">${escape(text)}${below ? `<tspan x="${x}" dy="15">${escape(below)}</tspan>` : ''}</text>`
   }
-  box.innerHTML = `<svg class="ring" viewBox="0 0 384 ${2 * cy}" role="group" aria-label="${escape(circle.map(s => `${s.client} waits for ${s.lock.name}`).join(', '))}">
+  const clients = shorten(circle.map(step => step.client), 16), labels = shorten(circle.map(step => step.label ?? ''), 16)
+  const lockNames = shorten(circle.map(step => step.lock.name), two ? 36 : n === 3 ? 16 : 14)
+  box.innerHTML = `<svg class="ring" viewBox="0 0 384 ${2 * cy}" role="group" aria-label="${escape(circle.map(s => `${labelled(s)} waits for ${s.lock.name}`).join(', '))}">
     <marker id="tip" viewBox="0 0 8 8" refX="6" refY="4" markerWidth="8" markerHeight="8" markerUnits="userSpaceOnUse" orient="auto"><path d="M0 0l8 4-8 4z"/></marker>` +
-    circle.map(({ client, lock }, i) => {
+    circle.map(({ lock }, i) => {
       const turn = start + i * step, gap = 11 / r
       return `<path marker-end="url(#tip)" d="M${at(turn + gap)}A${r} ${r} 0 ${+(n === 1)} 1 ${at(turn + step - gap)}"/><circle cx="${at(turn)[0]}" cy="${at(turn)[1]}" r="5"/>` +
-        label(turn, client, 16) + (n > 6 ? '' : `<a href="${link(lock.name)}"><title>${escape(lock.name)}</title>${label(turn + step / 2, lock.name, two ? 36 : 14)}</a>`)
+        label(turn, clients[i], labels[i]) + (n > 6 ? '' : `<a href="${link(lock.name)}"><title>${escape(lock.name)}</title>${label(turn + step / 2, lockNames[i])}</a>`)
     }).join('') + '</svg>'
 }
 
@@ -258,15 +279,16 @@ function drawPast(which) {
 // ---- Scheduled jobs ----
 
 function drawJobs() {
-  const box = $('#jobs'), stopped = jobs.filter(job => job.status === 'future').length
-  if (stopped > (box.stopped ?? 0) && !box.open) box.open = box.brief = true
-  if (box.brief && !(stopped && box.open)) box.open = box.brief = false
+  const box = $('#jobs'), stopped = jobsWith('future').length, ahead = jobsWith('ahead').length, old = Date.now() - jobsRead
+  if ((stopped > (box.stopped ?? 0) || findsJob() && sought !== box.sought) && !box.open) box.open = box.brief = true
+  if (box.brief && !((stopped || findsJob()) && box.open)) box.open = box.brief = false
   const brief = box.brief && !sought                // it has opened by itself, for the stopped jobs
   const some = jobs.filter(job => brief ? job.status === 'future' : has(job.name)).sort((a, b) => (b.status === 'future') - (a.status === 'future') || !a.status - !b.status)
   box.hidden = !jobs.length && (!jobsError || !!lost)
   $('button', box).hidden = !brief || stopped === jobs.length
-  box.stopped = stopped
-  put($('summary', box), jobsError ? 'Scheduled jobs could not be read' : many(jobs.length, 'scheduled job') + (stopped ? `, ${stopped} stopped` : ''))
+  Object.assign(box, { stopped, sought })
+  put($('summary', box), jobsError ? 'Scheduled jobs could not be read' : many(jobs.length, 'scheduled job') + (stopped ? `, ${stopped} stopped` : '') +
+    (ahead ? `, ${ahead} ahead of the clock` : '') + (old > 7000 ? `, as of ${span(old)} ago` : ''))
   fit($('tbody', box), some.slice(0, MOST), () => make('tr', '<td></td>'.repeat(4)), (row, { name, slot, time, status, advice }) => {
     const when = slot === null ? '' : slot > now ? `in ${span(slot - now)}` : `${span(now - slot)} ago`
     for (const [i, text] of [name, time ?? 'none', when, advice ?? ''].entries()) put(row.children[i], text)
@@ -278,7 +300,7 @@ function drawJobs() {
 async function lookAtJobs() {
   try {
     const answer = await fetch('slots' + location.search, { cache: 'no-store' }), said = await answer.json()
-    if (answer.ok) jobs = said
+    if (answer.ok) { jobs = said; jobsRead = Date.now() - 1000 * answer.headers.get('Age') }
     jobsError = said.error ?? ''
   } catch { jobsError = 'The dashboard server is not responding.' }
   setTimeout(lookAtJobs, document.hidden ? 30_000 : 3000)
@@ -290,6 +312,7 @@ const list = $('#list'), find = $('#find'), shown = new Map, spare = []
 let order = [], settled = 0, touched = 0, only = '', sought = '', at = '', made = 0, wrong = ''
 
 const has = name => name.toLowerCase().includes(sought)
+const findsJob = () => !!sought && jobs.some(job => has(job.name))
 const among = clients => clients.map(labelled).find(has)
 
 function arrange() {
@@ -320,13 +343,13 @@ function draw() {
     i++
   }
   document.body.classList.toggle('down', top < 130)
-  const empty = !order.length && (heard || lost)
+  const empty = !order.length && (heard || lost) && !findsJob()
   $('#none').hidden = !empty
   $('#heads').hidden = !order.length
   if (empty) {
     const all = !locks.size
     put($('#none h2'), lost && !heard ? 'Nothing to show yet' : all ? 'No locks yet' : 'Nothing found')
-    put($('#none p'), lost && !heard ? 'Retrying every second.' : all ? 'A lock appears here while a program holds it.' : `No lock or client matches${find.value ? ` “${find.value}”` : ''}.`)
+    put($('#none p'), lost && !heard ? 'Retrying every second.' : all ? 'A lock appears here while a program holds it.' : `No lock, client or job matches${find.value ? ` “${find.value}”` : ''}.`)
     $('#none button').hidden = all
   }
 }
@@ -358,7 +381,7 @@ function drawRow(row, name, i, y) {
   if (mark) {
     parts.tag.className = 'tag ' + mark
     icon(parts.tag.children[0], mark)
-    put(parts.tag.children[1], WORDS[mark] + (state === 'silent' ? `, expires in ${span(ends(lock))}` : ''))
+    put(parts.tag.children[1], WORDS[mark] + (state === 'silent' && !lost ? `, expires in ${span(ends(lock))}` : ''))
   }
   const hold = lock?.holds[0], next = lock?.holds.length === 1 && beyond(lock, hold)
   put(parts.wait, (lock?.queue.length || lock?.circle) && !lock.has_standbys ? span(now - lock.first) : '')
@@ -402,13 +425,15 @@ function drawLock() {
   if (!name) return
   const state = markOf(lock), box = $('#state'), usual = normal.has(name)
   put($('h2', panel), titleOf(name))
+  $('#stale').hidden = !lost
+  put($('#stale'), lost && outage())
   box.hidden = !state && !usual
   box.className = state
   icon($('svg', box), state || 'good')
   put($('.tag span', box), WORDS[state] ?? 'Long waits are normal here')
   put($('p', box), {
     dead: () => `${story(lock.circle)} Release one of these locks to break the deadlock.`,
-    silent: () => `Its lease is no longer renewed. The lock expires in ${span(ends(lock))}.`,
+    silent: () => 'Its lease is no longer renewed.' + (lost ? '' : ` The lock expires in ${span(ends(lock))}.`),
     still: () => `The lock has waiters, and its holder has not changed for ${span(now - lock.moved)}.`,
     good: () => 'This is a scheduled job. If it fails, a standby host takes over.',
   }[state]?.() ?? '')
@@ -427,10 +452,10 @@ function drawLock() {
     put(row.children[0], labelled(hold))
     put(row.children[1], lock.group ? many(hold.keys, 'key') : span(now - hold.since))
     row.children[2].tickets = [hold.ticket]
-    row.children[2].hidden = readOnly || shared || !hold.ticket
+    row.children[2].hidden = readOnly || !hold.ticket
     row.title = printable(hold.ticket ?? '')
     row.children[2].setAttribute('aria-label', `Release ${printable(hold.client)}`)
-    const lease = hold.until ? `${hold.kept ? 'kept for' : 'lease'} ${span(hold.until - now)}` : hold.kept && 'kept'
+    const lease = hold.until && !lost ? `${hold.kept ? 'kept for' : 'lease'} ${span(hold.until - now)}` : hold.kept && 'kept'
     put(text, [hold.permits > 1 && hold.permits + ' permits', lease, next && 'waits for '].filter(Boolean).join(' · '))
     put(other, next?.name ?? '')
     if (next) other.href = link(next.name); else other.removeAttribute('href')
@@ -464,31 +489,48 @@ function drawMembers(members) {
 /// Says what a release will do, as long as it is asked.
 function drawAsk() {
   const lock = locks.get(ask.name), losers = lock?.holds.filter(hold => ask.tickets.includes(hold.ticket)) ?? []
-  const who = losers.length > 1 ? `All ${many(losers.length, 'reader')}` : losers[0]?.client, queue = lock?.queue ?? []
-  const readers = queue.findIndex(wait => !wait.read), next = queue[0]?.client, crowd = readers < 0 ? queue.length : readers
+  const who = losers.length > 1 ? `All ${many(losers.length, 'reader')}` : losers[0] && labelled(losers[0]), queue = lock?.queue ?? []
+  const actors = new Set(losers.map(hold => hold.actor).filter(Boolean)), staying = lock?.holds.length - losers.length
+  const others = [...locks.values()].filter(other => other !== lock && !other.members && other.holds.some(hold => actors.has(hold.actor)))
   put($('h2', ask), `Release ${ask.name}?`)
+  // The queue does not tell who is next: a waiter may be dead, need other locks too, or lose to a newcomer.
   const lines = !who ? ['It has already been released.'] : [
     `${who} ${losers.length > 1 ? 'lose' : 'loses'} ${lock.permits > 1 ? 'its permit' : 'the lock'} now.`,
-    next ? (crowd > 1 ? `${crowd} waiting readers acquire it.` : `${next} acquires it.`) : 'There are no waiters.',
-    ...next ? [`Their work may overlap until ${losers.length > 1 ? 'the readers are' : who + ' is'} notified.`] : []]
+    others.length && `${losers.length > 1 ? 'They also hold' : 'It also holds'} ${others.length > 1 ? many(others.length, 'other lock') + ', such as ' : ''}${others[0].name}. A holder that stops, as lockwright run does, frees all its locks.`,
+    staying && lock.permits === 1 ? `The lock stays held by ${many(staying, 'other reader')}.`
+      : queue.length > 1 ? `Any of ${many(queue.length, 'waiter')} may acquire it.` : queue.length ? `${labelled(queue[0])} is waiting, and may acquire it.` : 'There are no waiters.',
+    queue.length && `The next holder's work may overlap until ${losers.length > 1 ? 'the readers are' : losers[0].client + ' is'} notified.`].filter(Boolean)
   fit($('ul', ask), lines, () => make('li', ''), put)
   $('#yes').disabled = !who
 }
 
+let doubt                                           // the latest release, if its outcome is unknown
+
 ask.onclose = async () => {
   if (ask.returnValue !== 'yes') return
   const { name, tickets } = ask
-  try {
-    const answer = await fetch('release' + location.search, { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ name, tickets }) })
-    const { released, error } = await answer.json()
-    tell(error ? `Not released: ${error}` : released ? `Released ${name}` : `${name} was already released`)
-  } catch { tell('No response: the lock may or may not have been released') }
+  tell(`Releasing ${name}…`, 15_000)
+  const request = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ name, tickets }), signal: AbortSignal.timeout(15_000) }
+  const said = await fetch('release' + location.search, request).then(answer => answer.json()).catch(() => null)
+  // A proxy's own error does not tell whether it has forwarded the request.
+  if (said?.may_have_released === false) tell(`Not released: ${said.error}`)
+  else if (said?.released !== undefined) tell(said.released ? `Released ${name}` : `${name} was already released`)
+  else { tell(''); doubt = { name, since: Date.now(), cause: said?.may_have_released ? said.error : 'no response' }; drawDoubt() }
 }
 
-function tell(text) {
+/// Stays until it is clicked, because a blind retry would release the next holder.
+function drawDoubt() {
+  if (!doubt) return
+  const lock = locks.get(doubt.name)
+  const state = lost || heard - age < doubt.since ? 'Its current holder is not known yet' : lock?.holds.length ? `It is now held by ${lock.holds.slice(0, 3).map(labelled).join(', ')}${count(lock) > 3 ? ' and others' : ''}` : 'It is now free'
+  put($('#said'), `${doubt.name} may or may not have been released (${doubt.cause}). ${state}.`)
+}
+
+function tell(text, time = 5000) {
+  doubt = undefined
   put($('#said'), text)
   clearTimeout(tell.end)
-  tell.end = setTimeout(put, 5000, $('#said'), '')
+  if (text) tell.end = setTimeout(tell, time, '')
 }
 
 // ---- Hands on keyboard, mouse and glass ----
@@ -506,12 +548,18 @@ function move(by) {
   if (!order.length) return
   at = order[i]
   touched = performance.now()
-  const y = list.getBoundingClientRect().top + i * high, roof = narrow.matches ? 52 : 84
+  const y = list.getBoundingClientRect().top + i * high, roof = narrow.matches ? $('header').offsetHeight : 84
   if (y < roof) scrollBy(0, i ? y - roof : -scrollY); else if (y + high > innerHeight) scrollBy(0, y + high - innerHeight)
   list.focus({ preventScroll: true })
   if (open()) go(at); else draw()
 }
 
+// The second half of a double tap would hit whatever the first has put under the finger.
+let switched = -Infinity
+addEventListener('click', event => {
+  if (event.timeStamp - switched < DOUBLE) { event.preventDefault(); event.stopPropagation() }
+  else if (event.target.tickets || event.target.closest(narrow.matches ? '#ask button, #list .row' : '#ask button')) switched = event.timeStamp
+}, true)
 addEventListener('keydown', event => {
   const { key, target } = event, free = target === find || target === list || target === document.body
   if (ask.open || event.ctrlKey || event.metaKey || event.altKey) return
@@ -525,13 +573,14 @@ addEventListener('keydown', event => {
   else return
   event.preventDefault()
 })
-function all() { find.value = only = ''; arrange(); draw(); drawTop() }
+function all() { find.value = only = ''; arrange(); drawJobs(); draw(); drawTop() }
 find.oninput = () => { arrange(); drawJobs(); draw() }
 $('#jobs').ontoggle = () => { drawJobs(); draw() }
 $('#jobs button').onclick = () => { $('#jobs').brief = false; drawJobs(); draw() }
 list.onclick = event => { const row = event.target.closest('.row'); if (row) go(row.name) }
 list.onpointermove = () => { touched = performance.now() }
 $('#none button').onclick = all
+$('#said').onclick = () => tell('')
 $('#shut').onclick = () => go('')
 $('#fine').onclick = () => {
   const name = open()
@@ -559,7 +608,7 @@ function update() {
   const sick = [...locks.values()].filter(lock => lock.state).map(lock => lock.name + lock.state).join()
   const quiet = performance.now() - touched > 3000
   if (!order.length || quiet && (sick !== wrong || performance.now() - settled > CALM)) { arrange(); wrong = sick }
-  drawTop(); drawJobs(); draw(); drawLock()
+  drawTop(); drawJobs(); draw(); drawLock(); drawDoubt()
 }
 
 let due = performance.now(), next = 0
