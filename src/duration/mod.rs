@@ -10,8 +10,7 @@ use std::time::Duration;
 pub use units::InUnits;
 
 /// Ends the error message for an invalid duration.
-pub const EXPECTED: &str =
-    "expected a duration such as 500ms or 1h30m (no space in a number)";
+pub const EXPECTED: &str = "expected a duration such as 500ms or 1h30m (no space in a number)";
 
 /// Small enough to add to an `Instant`.
 const MAX_DURATION: Duration = Duration::from_secs(u32::MAX as u64 * 3600);
