@@ -68,22 +68,11 @@ async fn run_keeps_the_forms_of_flock() -> TestResult {
 #[ignore = "needs Redis"]
 async fn second_name_may_be_that_of_a_program() -> TestResult {
     let server = Server::start();
-    let args = "run db.lock test -- printenv LOCKWRIGHT_NAME";
+    let args = "run --all-names db.lock test -- printenv LOCKWRIGHT_NAME";
     assert_eq!(
         stdout_of(&mut command(&server, args)).await?,
         "db.lock, test\n"
     );
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn run_only_warns_of_a_name_that_is_an_ordinary_program() -> TestResult {
-    let server = Server::start();
-    let output = command(&server, "run db.lock test -- echo ran").output().await?;
-    assert!(output.status.success(), "{output:?}");
-    assert_eq!(output.stdout, b"ran\n");
-    assert!(!output.stderr.is_empty());
     Ok(())
 }
 
@@ -204,25 +193,15 @@ async fn only_a_scheduled_job_has_standbys() -> TestResult {
 /// Obeying it would move the locks of the scripts that already set it.
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn namespace_variable_only_causes_a_warning() -> TestResult {
-    const VARIABLE: &str = "LOCKWRIGHT_NAMESPACE";
+async fn namespace_variable_is_refused() -> TestResult {
     let server = Server::start();
-    let client = Client::connect(server.url()).await?;
-    let _guard = client.lock("held").await?;
-    for (args, code) in [("run -n held -- true", 124), ("run free -- true", 0)] {
-        let mut run = command(&server, args);
-        let output = run.env(VARIABLE, "shop").output().await?;
+    for (args, code) in [
+        ("run a -- true", 125),
+        ("run --namespace shop a -- true", 0),
+    ] {
+        let output = command(&server, args).env("LOCKWRIGHT_NAMESPACE", "shop").output().await?;
         assert_eq!(output.status.code(), Some(code), "{output:?}");
-        assert!(String::from_utf8(output.stderr)?.contains(VARIABLE));
     }
-
-    let findings = stdout_of(command(&server, "doctor --json").env(VARIABLE, "shop")).await?;
-    let findings: Vec<Value> = serde_json::from_str(&findings)?;
-    let finding = findings.iter().find(|it| it["text"].to_string().contains(VARIABLE));
-    assert_has_fields(
-        finding.ok_or("no finding")?,
-        &json!({ "status": "warning", "ok": true }),
-    );
     Ok(())
 }
 
