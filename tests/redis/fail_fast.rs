@@ -47,7 +47,13 @@ async fn wait_for_recovery(lock: &Lock) {
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn refused_acquires_leave_nothing_to_send() -> Result {
-    let mut server = Server::start();
+    let log_all = [
+        "--slowlog-log-slower-than",
+        "0",
+        "--slowlog-max-len",
+        "100000",
+    ];
+    let mut server = Server::start_with(&log_all);
     let client = patient_client(server.url()).await?;
     let lock = |name: u32| client.lock(name.to_string()).fail_fast();
     server.kill();
@@ -57,9 +63,10 @@ async fn refused_acquires_leave_nothing_to_send() -> Result {
     server.restart();
     wait_for_recovery(&lock(1000)).await;
     client.close().await;
-    // Every release runs this command. The calls that ask about the epoch do not.
-    let calls = server.command_calls(&["exists"]);
-    assert!(calls < 10, "{calls} releases");
+    let log = server.connection().ok(&["SLOWLOG", "GET", "100000"]);
+    let words = Vec::from_iter(log.items().iter().flat_map(|entry| entry.items()[3].strings()));
+    let was_sent = |name: &u32| words.contains(&format!("lockwright:{{{name}}}"));
+    assert_eq!(Vec::from_iter((1..=1000).filter(was_sent)), [1000]);
     Ok(())
 }
 

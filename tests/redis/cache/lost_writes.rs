@@ -175,9 +175,10 @@ async fn first_write_is_repeated_if_the_client_is_older_than_the_replica() -> Re
     let new = start_replica(&old);
     promote(&new).await;
     start_log(&old);
+    // An idle client would notice the replica only after 15 s.
+    let _guard = writer.lock("busy").await?;
+    wait_for_checkpoint(&old).await;
     cache(&writer, "lost").write("a").await?.unlock().await?;
-    eventually("a health check", || logged(&old, OFFSET_QUERY) > 0).await;
-    writer.ping().await?;
 
     start_log(&new);
     proxy.redirect_after(0, new.port());
@@ -311,7 +312,7 @@ async fn reconnect_and_empty_restart_repeat_nothing() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn health_check_is_one_command_and_only_a_writer_asks_for_offsets() -> Result {
+async fn health_check_is_one_command_and_stops_asking_for_denied_offsets() -> Result {
     let servers = Failover::start(Route::Proxy).await;
     let primary = servers.old_primary();
     command(primary, "ACL SETUSER app on >secret ~* &* +@all");
@@ -326,10 +327,6 @@ async fn health_check_is_one_command_and_only_a_writer_asks_for_offsets() -> Res
         eventually("two health checks", || hellos() >= before + 2).await;
     };
     start_log(primary);
-    wait_for_hellos().await;
-    assert!(logged(primary, OFFSET_QUERY) as u64 <= allowance());
-
-    write_all(&cache(&client, "rows")).await?;
     let before = hellos();
     wait_for_checkpoint(primary).await;
     assert!(hellos() <= before + allowance());

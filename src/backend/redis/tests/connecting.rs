@@ -65,13 +65,14 @@ async fn idle_client_sends_one_command_every_fifteen_seconds() {
         // Replies arrive in order, so this waits for all earlier commands.
         client.inspect("a").await.unwrap();
     }
-    let sent = background_command_count(&server) - before;
+    // The first count was a command too.
+    let sent = background_command_count(&server) - before - 1;
     assert!((35..=40).contains(&sent), "{sent} commands in ten minutes");
 }
 
-/// Counts the commands that neither this function nor `inspect` causes.
+/// Counts the commands that `inspect` does not cause.
 fn background_command_count(server: &Server) -> u64 {
-    let ignored = ["info", "evalsha", "time", "hgetall", "lrange"];
+    let ignored = ["evalsha", "time", "hgetall", "lrange"];
     let stats = server.connection().ok(&["INFO", "commandstats"]).text();
     stats
         .lines()
