@@ -112,6 +112,8 @@ pub struct Connection {
     reaches_authority: AtomicBool,
     /// The reply to the next call of the lock script is lost.
     pub loses_reply: AtomicBool,
+    /// So is the next question to the authority.
+    pub loses_question: AtomicBool,
     /// What the client's distance adds to each round trip.
     pub round_trip: Mutex<Duration>,
     /// How many requests the client has sent to the lock script.
@@ -225,6 +227,15 @@ impl Node {
         });
     }
 
+    /// Stops the server once, from now on.
+    pub fn stop_for(&self, length: Duration) {
+        *self.stops.lock().unwrap() = Some(Stops {
+            delay: Delay::Quota(QUOTA_PERIOD),
+            pauses: Pauses::new(),
+            current: Instant::now()..Instant::now() + length,
+        });
+    }
+
     /// Completes when the server can execute a call that arrives now.
     pub async fn running(&self) {
         let resumes_at = self.stops.lock().unwrap().as_mut().and_then(Stops::end_of_current);
@@ -251,6 +262,7 @@ impl Node {
             is_to_deposed: AtomicBool::new(false),
             reaches_authority: AtomicBool::new(true),
             loses_reply: AtomicBool::new(false),
+            loses_question: AtomicBool::new(false),
             round_trip: Mutex::default(),
             requests: AtomicUsize::new(0),
             checks: AtomicUsize::new(0),

@@ -11,7 +11,7 @@ use lockwright::{Client, Guard, LockError, LossReason, WithError};
 use support::cluster::Cluster;
 use support::proxy::Proxy;
 use support::sentinel::{Sentinel, start_primary, start_replica, wait_for_replicas};
-use support::server::Server;
+use support::server::{ReservedPort, Server};
 use support::time::{TEST_TIMEOUT, eventually, with_timeout};
 use tokio::time::{sleep, timeout};
 
@@ -186,6 +186,34 @@ async fn holder_waits_for_a_primary_that_refuses_connections() -> Result {
     assert!(timeout(LONG_STALL, guard.lost()).await.is_err());
     service.primary.restart();
     guard.unlock().await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn lone_sentinel_does_not_confirm_a_primary_that_has_lost_its_replica() -> Result {
+    let mut service = Service::start().await;
+    let sentinel = Sentinel::start(&format!("127.0.0.1 {}", service.primary.port()), "");
+    service.replica.kill();
+    let is_gone =
+        || service.primary.connection().ok(&["INFO"]).text().contains("connected_slaves:0");
+    eventually("the replica's end", is_gone).await;
+    let unreachable = [ReservedPort::new(), ReservedPort::new()];
+    let ports = [
+        sentinel.port(),
+        unreachable[0].number,
+        unreachable[1].number,
+    ];
+    let hosts = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
+    let client = connect(&format!(
+        "redis-sentinel://{hosts}/main?unavailable_after=3s"
+    ))
+    .await;
+    let refusal = client.lock("a").lock().await;
+    assert!(
+        matches!(&refusal, Err(LockError::Unavailable(text)) if text.contains("no longer be the primary")),
+        "{refusal:?}"
+    );
     Ok(())
 }
 

@@ -76,10 +76,34 @@ async fn stall_of_five_seconds_loses_no_hold() {
     }
 }
 
+/// The server also leaves the new connections unanswered, until it continues.
+#[tokio::test(start_paused = true)]
+async fn brief_stall_of_a_primary_without_its_replica_loses_no_hold() {
+    for seed in 0..4 * PHASES {
+        let site = Site::replicated(Chooser::Name, seed);
+        site.node.end_link(LinkEnd::Closed);
+        let Holds { old, young } = site.hold().await;
+        sleep(up_to(2 * SECOND)).await;
+        site.node.stop_for(1500 * MILLI + up_to(1500 * MILLI));
+        sleep(8 * SECOND).await;
+        assert!(old.is_held() && young.is_held(), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_question_that_hangs_loses_no_hold() {
+    let site = Site::replicated(Chooser::Name, 0);
+    site.node.end_link(LinkEnd::Closed);
+    let Holds { old, young } = site.hold().await;
+    site.node.connection("holder").loses_question.store(true, Relaxed);
+    sleep(8 * SECOND).await;
+    assert!(old.is_held() && young.is_held());
+}
+
 #[tokio::test(start_paused = true)]
 async fn long_stall_loses_no_hold_while_the_authority_names_the_server() {
     for seed in 0..PHASES {
-        let site = Site::replicated(Chooser::Voters, seed);
+        let site = Site::replicated(Chooser::Sentinels, seed);
         let Holds { old, young } = site.hold().await;
         site.stall(15 * SECOND).await;
         assert!(old.is_held() && young.is_held(), "seed {seed}");
@@ -103,7 +127,7 @@ async fn long_stall_behind_a_name_ends_only_what_the_replica_may_lack() {
 #[tokio::test(start_paused = true)]
 async fn holds_on_a_primary_that_is_cut_off_end_before_the_replica_would_drop_them() {
     for seed in 0..PHASES {
-        let site = Site::replicated(Chooser::Voters, seed);
+        let site = Site::replicated(Chooser::Sentinels, seed);
         let Holds { old, young } = site.hold().await;
         let (cut_at, replicated) = (Instant::now(), old.remaining());
         site.node.end_link(LinkEnd::Silent(cut_at));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use crate::lineage::{Lineage, Replication};
@@ -129,7 +129,7 @@ impl Lookout {
         let checks = async {
             loop {
                 self.check_requested.notified().await;
-                while timeout(SECOND, self.check()).await != Ok(true) {}
+                while !self.check().await {}
             }
         };
         tokio::select! {
@@ -139,21 +139,21 @@ impl Lookout {
         }
     }
 
-    /// Returns whether the reply was credible.
+    /// Returns whether there was a credible reply.
     async fn check(&self) -> bool {
         let (asked_at, socket) = (Instant::now(), self.connection.socket());
         self.connection.checks.fetch_add(1, Relaxed);
-        let travel = async || {
-            sleep(self.node.latency(&self.connection)).await;
-            if !self.connection.carries(socket) {
-                pending().await
-            }
-        };
-        travel().await;
+        sleep(self.node.latency(&self.connection)).await;
         self.node.running().await;
-        let replication = self.ask_primary();
-        travel().await;
-        self.detector.on_checked(self.record(&replication, asked_at), asked_at)
+        let replication = self.connection.carries(socket).then(|| self.ask_primary());
+        sleep(self.node.latency(&self.connection)).await;
+        match replication.filter(|_| self.connection.carries(socket)) {
+            Some(reply) => self.detector.on_checked(self.record(&reply, asked_at), asked_at),
+            None => {
+                sleep(SECOND).await;
+                false
+            }
+        }
     }
 
     fn ask_primary(&self) -> Replication {
@@ -171,6 +171,12 @@ impl Authority for Lookout {
     async fn ask(&self, primary: &Primary) -> Verdict {
         let asked_at = Instant::now();
         self.connection.questions.fetch_add(1, Relaxed);
+        if self.connection.loses_question.swap(false, Relaxed) {
+            pending().await
+        }
+        if self.node.epochs().hosting.replica == Some(Chooser::Name) {
+            self.node.running().await;
+        }
         sleep(2 * self.node.latency(&self.connection) + MILLI).await;
         if !self.connection.reaches_authority() {
             Verdict::Unknown

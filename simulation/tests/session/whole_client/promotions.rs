@@ -81,7 +81,7 @@ impl Promotion {
 
 pub fn generate() -> Program {
     let mut program = losses::with_witnesses(|| vec![Fault::Promote(Promotion::random())]);
-    program.hosting.replica = Some(pick(&[Chooser::Name, Chooser::Voters]));
+    program.hosting.replica = Some(pick(&[Chooser::Name, Chooser::Sentinels]));
     if one_in(3) {
         (program.shards, program.faulty_shard) = (2, pick(&[None, Some(0), Some(1)]));
     }

@@ -26,7 +26,8 @@ struct Deployment<'a> {
 pub(super) fn new_detector(config: &ServerConfig) -> Detector {
     let chooser = match config.discovery {
         Discovery::Direct => Chooser::Name,
-        Discovery::Sentinel(_) | Discovery::Cluster { .. } => Chooser::Voters,
+        Discovery::Sentinel(_) => Chooser::Sentinels,
+        Discovery::Cluster { .. } => Chooser::OtherPrimaries,
     };
     Detector::new(Standing::new(chooser, config.replicas))
 }

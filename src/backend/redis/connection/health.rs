@@ -53,7 +53,8 @@ impl HealthCheck<'_> {
             };
             if let Some(lost) = lost {
                 (self.socket.listener)(ConnectionEvent::PrimaryChanged(lost));
-                // A proxy has kept the socket open. Only a new one passes the new primary's gate.
+                // A proxy has kept the socket open. Its requests bypass the new primary's gate, so it
+                // must not be used any further.
                 return Health::Unsuitable(BackendError::transient(FAILING_OVER));
             }
             let is_credible = self.detector.is_none_or(|it| it.on_checked(report, asked_at));

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -18,6 +19,12 @@ use crate::protocol::LostWrites;
 /// grow with the round trip.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(400);
+/// How long a question has before another is started beside it. One lost packet can hang a lookup for 5 s.
+const HANGING_QUESTION: Duration = Duration::from_millis(600);
+/// A reply that exceeds the round trip by more than the first may come from a server that has just woken.
+/// By more than the second, it does.
+const TOLERATED_DELAY: Duration = Duration::from_millis(25);
+const STALL: Duration = Duration::from_millis(400);
 
 /// The error for a grant that does not count.
 pub const UNCONFIRMED: &str = "the server may no longer be the primary: a replica is not \
@@ -114,9 +121,14 @@ impl Detector {
 
     /// Records a health check. Returns `false` if its reply cannot be trusted, and it has to be repeated.
     pub fn on_checked(&self, report: Option<Report>, asked_at: Instant) -> bool {
-        let is_late = asked_at.elapsed() > 2 * self.state().round_trip + Duration::from_millis(100);
+        let (now, round_trip) = (Instant::now(), self.state().round_trip);
+        let delay = (now - asked_at).saturating_sub(round_trip);
+        let is_late = delay > TOLERATED_DELAY;
         self.update(|standing| {
-            let has_woken = standing.on_answered(Instant::now());
+            let has_woken = standing.on_answered(now);
+            if delay > STALL {
+                standing.on_stall_ended(now);
+            }
             let is_credible = !(has_woken && is_late) || standing.primary().is_none();
             if is_credible {
                 apply(standing, report, asked_at);
@@ -149,7 +161,7 @@ impl Detector {
             let primary = self.until(|state, now| state.standing.ask_at(now)).await;
             let (asked_at, round_trip) = (Instant::now(), self.state().round_trip);
             let limit = 2 * CONFIRMATION_TIMEOUT + 6 * round_trip;
-            let verdict = timeout(limit, authority.ask(&primary)).await;
+            let verdict = timeout(limit, ask(authority, &primary, round_trip)).await;
             // The client may have moved meanwhile.
             if self.state().standing.primary() != Some(&primary) {
                 continue;
@@ -210,6 +222,18 @@ impl Detector {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn ask(authority: &impl Authority, primary: &Primary, round_trip: Duration) -> Verdict {
+    let mut questions = FuturesUnordered::new();
+    loop {
+        questions.push(authority.ask(primary));
+        if let Ok(Some(verdict)) =
+            timeout(HANGING_QUESTION + 6 * round_trip, questions.next()).await
+        {
+            return verdict;
+        }
     }
 }
 

@@ -32,8 +32,10 @@ const FORGET_AFTER: Duration = Duration::from_secs(120);
 pub enum Chooser {
     /// Whatever is behind the URL's host. It announces nothing, and each question costs a connection.
     Name,
-    /// The Sentinels, or the other primaries of a cluster.
-    Voters,
+    /// One that is cut off with the old primary keeps leading new clients there.
+    Sentinels,
+    /// Those of a cluster. A node that is cut off from them soon refuses all requests.
+    OtherPrimaries,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -53,7 +55,7 @@ pub struct Report {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Absence {
-    /// A replica that this client has seen is silent or gone.
+    /// A replica is silent or gone.
     Known { since: Instant },
     /// The primary had a replica before this client came, perhaps an hour ago. If that is just being
     /// promoted, the name is about to change. So the client watches the name, but gives up nothing.
@@ -160,6 +162,11 @@ impl Standing {
         has_woken
     }
 
+    /// The primary's reply was overdue, so the authority's may be too.
+    pub fn on_stall_ended(&mut self, now: Instant) {
+        self.woke_at = Some(now);
+    }
+
     /// The primary keeps no stream, or hides it.
     pub fn on_unreplicated(&mut self) {
         (self.primary, self.absence, self.has_lapsed) = (None, None, false);
@@ -167,9 +174,16 @@ impl Standing {
 
     pub fn on_report(&mut self, report: Report, asked_at: Instant) {
         if self.primary.as_ref() != Some(&report.primary) {
-            let is_suspected = report.connected == 0 && self.chooser == Chooser::Name;
-            self.absence = is_suspected.then_some(Absence::Suspected { since: asked_at });
-            self.replicas = report.connected.max(is_suspected.into());
+            // A primary keeps a stream only if it has had a replica, or was one.
+            let has_moved =
+                self.primary.as_ref().is_some_and(|it| it.address != report.primary.address);
+            self.absence = match self.chooser {
+                _ if report.connected > 0 => None,
+                Chooser::Name => Some(Absence::Suspected { since: asked_at }),
+                Chooser::Sentinels if !has_moved => Some(Absence::Known { since: asked_at }),
+                Chooser::Sentinels | Chooser::OtherPrimaries => None,
+            };
+            self.replicas = report.connected.max(self.absence.is_some().into());
             (self.primary, self.confirmed_at) = (Some(report.primary), None);
         }
         self.acknowledging = report.acknowledging;
