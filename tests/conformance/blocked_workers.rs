@@ -11,7 +11,7 @@ use client_support::harness::Backend;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use lockwright::{Client, Guard};
-use support::time::{with_timeout, with_timeout_after};
+use support::time::{eventually, with_timeout, with_timeout_after};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -158,6 +158,34 @@ pub async fn blocked_runtime_keeps_locks_only_for_blocking_work(backend: &Backen
             let _blocked = block_workers(&application, workers).await?;
             let next = other.lock(&name).lock();
             let _next = with_timeout_after("the lease to expire", lease(&url), next).await?;
+            assert!(!guard.is_held());
+            Ok(())
+        })
+    })
+}
+
+/// A job that had to queue keeps its lock for as long as one that did not, and no longer.
+pub async fn blocked_runtime_gets_one_full_lease_after_a_handoff(backend: &Backend) -> Result {
+    let (url, handoff_lease, full_lease) = (backend.url(), 5 * SECOND, 9 * SECOND);
+    run_concurrently([1], |workers| {
+        let (application, observer) = (runtime(workers)?, runtime(1)?);
+        let client = application.block_on(Client::connect(&url).lease(full_lease).into_future())?;
+        observer.block_on(async {
+            let other = connect(&url).await?;
+            let first = other.lock("a").await?;
+            let ((report, blocked), (pass_guard, guard)) = (oneshot::channel(), oneshot::channel());
+            application.spawn(async move {
+                drop(pass_guard.send(client.lock("a").await));
+                block(report);
+            });
+            wait_for_waiters(&other, "a", 1).await;
+            first.unlock().await?;
+            let _blocked = with_timeout("the worker to block", blocked).await?;
+            let guard = guard.await??;
+            eventually("the full lease", || guard.remaining() > handoff_lease).await;
+
+            let next = other.lock("a").lock();
+            let _next = with_timeout_after("the lease to expire", full_lease, next).await?;
             assert!(!guard.is_held());
             Ok(())
         })

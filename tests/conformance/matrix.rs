@@ -150,6 +150,7 @@ macro_rules! direct_cases {
             blocked_workers: [
                 one_blocked_worker_affects_no_other_task,
                 blocked_runtime_keeps_locks_only_for_blocking_work,
+                blocked_runtime_gets_one_full_lease_after_a_handoff,
                 max_hold_ends_a_job_that_blocks_its_worker,
             ],
             keep_for: [

@@ -28,6 +28,35 @@ async fn outage_after_a_handoff_does_not_lose_the_lock() -> Result {
     Ok(guard.run(sleep(6 * SECOND)).await?)
 }
 
+/// The background task owns the second connection, so that closes only when the task has ended.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn standby_ends_once_it_has_extended_a_handoff() -> Result {
+    let server = Server::start();
+    let holder = connect(server.url()).await;
+    let waiter = Client::connect(server.url()).lease(600 * SECOND).await?;
+    let first = holder.lock("a").await?;
+    let release = async {
+        wait_for_waiters(&holder, "a", 1).await;
+        tokio::spawn(first.unlock());
+    };
+    let (guard, ()) = tokio::join!(waiter.lock("a").lock(), release);
+    let (guard, connections) = (guard?, server.clients().len());
+    // This blocks the clients' runtime.
+    block_in_another_runtime(async {
+        eventually("the full lease", || guard.remaining() > 500 * SECOND).await;
+        eventually("the standby to end", || {
+            server.clients().len() <= connections
+        })
+        .await;
+    });
+    Ok(guard.unlock().await?)
+}
+
+fn block_in_another_runtime(future: impl Future<Output = ()> + Send) {
+    thread::scope(|scope| drop(scope.spawn(|| block_on(future))));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
 #[ignore = "needs Redis"]
 async fn one_blocked_worker_does_not_stop_renewal() -> Result {

@@ -1,13 +1,16 @@
-//! Renews leases for `with_blocking` work while the client's runtime cannot.
+//! Renews leases while the client's runtime cannot.
 //!
 //! The watchdog runs on the client's runtime, so a process whose workers are all blocked loses its
-//! locks and can be replaced. Work on the blocking pool does not need those workers. For as long as
-//! it runs, a task on the background thread takes over whenever the watchdog is late.
+//! locks after a lease, and can be replaced. Whenever the watchdog is late, a task on the background
+//! thread takes over two duties, and that task exists only while it has one of them:
+//!
+//! * It extends a handoff lease to the full one, so that a job that had to queue is no worse off.
+//! * It renews every lease while `with_blocking` work runs, because that does not need the workers.
 
+use std::mem;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::Session;
@@ -30,22 +33,36 @@ pub type OpenStandby = Arc<dyn Fn() -> Option<Arc<dyn Backend>> + Send + Sync>;
 pub struct Standby {
     open: OnceLock<OpenStandby>,
     watchdog_due: Mutex<Instant>,
-    task: Mutex<Weak<StandbyTask>>,
+    duties: Mutex<Duties>,
 }
 
-/// Shared by a client's blocking work. Dropping it stops the task and closes its connection.
-pub struct StandbyTask(AbortHandle);
+#[derive(Default)]
+struct Duties {
+    blocking_work: Weak<BlockingWork>,
+    /// The holds that may still have their handoff lease.
+    handoffs: Vec<Weak<Ticket>>,
+    has_task: bool,
+}
+
+/// Shared by a client's blocking work.
+pub struct BlockingWork;
+
+/// The holds that the task renews if the watchdog is late.
+enum Coverage {
+    All,
+    Handoffs(Vec<Arc<Ticket>>),
+}
 
 impl Standby {
     pub(super) fn new() -> Self {
         Self {
             open: OnceLock::new(),
             watchdog_due: Mutex::new(Instant::now()),
-            task: Mutex::default(),
+            duties: Mutex::default(),
         }
     }
 
-    /// Enables [`start`](Self::start). Only the first call has an effect.
+    /// Enables the standby. Only the first call has an effect.
     pub fn enable(&self, open: OpenStandby) {
         let _ = self.open.set(open);
     }
@@ -59,36 +76,66 @@ impl Standby {
     }
 
     /// Keeps the client's leases renewed, whatever its runtime does, until the result is dropped.
-    pub fn start(&self, session: &Arc<Session>) -> Option<Arc<StandbyTask>> {
-        self.open.get()?;
-        let mut shared = self.task.lock_unpoisoned();
-        let task = shared.upgrade().unwrap_or_else(|| {
-            let task = runtime::background().spawn(stand_by(session.clone()));
-            Arc::new(StandbyTask(task.abort_handle()))
-        });
-        *shared = Arc::downgrade(&task);
-        Some(task)
+    pub fn start(&self, session: &Arc<Session>) -> Arc<BlockingWork> {
+        let mut duties = self.duties.lock_unpoisoned();
+        let work = duties.blocking_work.upgrade().unwrap_or_else(|| Arc::new(BlockingWork));
+        duties.blocking_work = Arc::downgrade(&work);
+        if self.open.get().is_some() {
+            duties.ensure_task(session);
+        }
+        work
+    }
+
+    /// Makes sure that a hold with a short lease gets its full one, whatever the runtime does.
+    pub fn watch_handoff(&self, session: &Arc<Session>, ticket: &Arc<Ticket>) {
+        // A cache that loses a hold only discards its value.
+        if self.open.get().is_some() && !ticket.is_for_cache() {
+            let mut duties = self.duties.lock_unpoisoned();
+            duties.handoffs.push(Arc::downgrade(ticket));
+            duties.ensure_task(session);
+        }
+    }
+
+    /// Forgets the handoffs that need nothing more. If no duty is left, it returns `None`, and the task must end.
+    fn review_duties(&self) -> Option<Coverage> {
+        // Acquires must not wait while the tickets are examined.
+        let handoffs = mem::take(&mut self.duties.lock_unpoisoned().handoffs);
+        let is_pending = |ticket: &Arc<Ticket>| ticket.is_held() && ticket.lacks_full_lease();
+        let pending = Vec::from_iter(handoffs.iter().filter_map(Weak::upgrade).filter(is_pending));
+        let mut duties = self.duties.lock_unpoisoned();
+        duties.handoffs.extend(pending.iter().map(Arc::downgrade));
+        if duties.blocking_work.strong_count() > 0 {
+            return Some(Coverage::All);
+        }
+        duties.has_task = !duties.handoffs.is_empty();
+        duties.has_task.then_some(Coverage::Handoffs(pending))
     }
 }
 
-impl Drop for StandbyTask {
-    fn drop(&mut self) {
-        self.0.abort();
+impl Duties {
+    fn ensure_task(&mut self, session: &Arc<Session>) {
+        if !mem::replace(&mut self.has_task, true) {
+            runtime::background().spawn(stand_by(Arc::downgrade(session)));
+        }
     }
 }
 
-async fn stand_by(session: Arc<Session>) {
+async fn stand_by(session: Weak<Session>) -> Option<()> {
     let (mut backend, mut checked_at) = (None, Instant::now());
-    while !session.shutdown.is_closed() {
+    loop {
         sleep(CHECK_INTERVAL).await;
+        let session = session.upgrade().filter(|it| !it.shutdown.is_closed())?;
+        let coverage = session.standby.review_duties()?;
         if session.standby.watchdog_due.lock_unpoisoned().elapsed() < TOLERATED_DELAY {
             continue;
         }
         session.renewals.deadlines().enforce();
         // A blocked runtime cannot release cached values, so writers must be able to revoke them.
-        let mut holds = session
-            .registry
-            .filter(|it| it.is_in_use() && !it.is_volume() && !it.is_overdue());
+        let is_renewable = |it: &Ticket| it.is_in_use() && !it.is_volume() && !it.is_overdue();
+        let mut holds = match coverage {
+            Coverage::All => session.registry.filter(is_renewable),
+            Coverage::Handoffs(holds) => holds.into_iter().filter(|it| is_renewable(it)).collect(),
+        };
         if backend.is_none() && !holds.is_empty() {
             backend = connect(&session).await;
         }

@@ -154,6 +154,7 @@ impl OwnedTicket {
         self.token = token;
         if token == granted && self.ticket.has_short_lease() {
             self.session.renewals.schedule_early(&self.ticket);
+            self.session.standby.watch_handoff(&self.session, &self.ticket);
         }
         Some(token)
     }

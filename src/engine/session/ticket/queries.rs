@@ -172,10 +172,19 @@ impl Ticket {
 
     /// Returns whether the hold still runs on a handoff lease, or another shortened one.
     pub fn has_short_lease(&self) -> bool {
-        self.state.lock_unpoisoned().lease().is_some_and(|lease| {
-            lease.grant.lease < self.request.lease
-                || lease.expires_at - lease.acquired_at < self.request.lease * 2 / 3
-        })
+        let state = self.state.lock_unpoisoned();
+        state
+            .lease()
+            .is_some_and(|it| it.grant.lease < self.request.lease || self.ends_early(it))
+    }
+
+    /// Returns whether no renewal has yet extended a [short lease](Self::has_short_lease).
+    pub fn lacks_full_lease(&self) -> bool {
+        self.state.lock_unpoisoned().lease().is_some_and(|lease| self.ends_early(lease))
+    }
+
+    fn ends_early(&self, lease: &super::state::Lease) -> bool {
+        lease.expires_at - lease.acquired_at < self.request.lease * 2 / 3
     }
 
     /// Returns whether the backend may have lost the ticket after `sent_at`.
