@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::thread;
 
 use client_support::clients::{wait_for_waiters, wait_until_no_locks};
-use lockwright::{Client, Guard, block_on};
+use lockwright::{Client, Guard, LossReason, block_on};
 use support::server::Server;
-use support::time::eventually;
+use support::time::{eventually, with_timeout};
 use tokio::time::sleep;
 
 use crate::harness::{command, connect};
@@ -112,5 +112,35 @@ fn guards_in_a_thread_local_are_released_at_thread_exit() -> Result {
         thread::spawn(acquire).join().unwrap();
         block_on(wait_until_no_locks(&client));
     }
+    Ok(())
+}
+
+/// The lock's keys go back to a time at which the holder was a waiter, as after a lagging replica's promotion.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn forgotten_hold_leaves_the_queue_while_its_guard_exists() -> Result {
+    let server = Server::start();
+    let holder = Client::connect(server.url()).lease(600 * SECOND).await?;
+    let waiter = Client::connect(server.url()).lease(6 * SECOND).await?;
+    let first = holder.lock("a").await?;
+    let next = tokio::spawn(waiter.lock("a").lock());
+    wait_for_waiters(&holder, "a", 1).await;
+    let keys = ["lockwright:{a}", "lockwright:{a}:queue"];
+    for key in keys {
+        command(&server, &format!("COPY {key} saved:{key}"));
+    }
+    first.unlock().await?;
+    let guard = next.await??;
+
+    // The queue comes first, because a renewal between the two commands must still succeed.
+    for key in keys.iter().rev() {
+        command(&server, &format!("RENAME saved:{key} {key}"));
+    }
+    with_timeout("the loss", guard.lost()).await;
+    assert_eq!(guard.loss_reason(), Some(LossReason::Forgotten));
+    eventually("the queue to be empty", || {
+        command(&server, "LLEN lockwright:{a}:queue").int() == 0
+    })
+    .await;
     Ok(())
 }

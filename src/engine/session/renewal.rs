@@ -171,10 +171,9 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
         }
         _ => {
             ticket.on_not_held(sent_at);
-            // On Redlock, the remaining votes would block others for as long as the lost guard exists.
-            // A cache releases a lost entry by itself.
-            if session.capabilities().acquires_in_steps
-                && ticket.loss_reason() == Some(LossReason::Forgotten)
+            // Redlock's remaining votes, or a queue entry from a snapshot, would block others for as long as
+            // the lost guard exists. A cache releases a lost entry by itself.
+            if ticket.loss_reason() == Some(LossReason::Forgotten)
                 && !ticket.may_be_kept()
                 && !ticket.is_for_cache()
             {
