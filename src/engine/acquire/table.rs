@@ -3,6 +3,7 @@
 //! Two `Lock` values with the same name refer to the same [`LockEntry`], so callers may create a
 //! `Lock` for each use. An entry is removed when its last user is dropped.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -13,6 +14,7 @@ use futures_util::FutureExt;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use smallvec::SmallVec;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call_probes::CallProbes;
@@ -63,6 +65,8 @@ pub struct LockTable {
     entries: Mutex<HashTable<Registration>>,
     hasher: RandomState,
     volumes: Mutex<Weak<Volumes>>,
+    /// Whether each of the client's schedules has been stopped, by the name of its job.
+    pub schedules: Mutex<BTreeMap<String, watch::Sender<bool>>>,
     pub(super) call_probes: CallProbes,
     /// How many keys the client's database transactions have yet to invalidate.
     pub deferred_invalidations: AtomicUsize,
@@ -122,6 +126,7 @@ impl LockTable {
             entries: Mutex::default(),
             hasher: RandomState::new(),
             volumes: Mutex::default(),
+            schedules: Mutex::default(),
             call_probes: CallProbes::default(),
             deferred_invalidations: AtomicUsize::default(),
         })

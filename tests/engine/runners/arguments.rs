@@ -101,3 +101,26 @@ async fn job_with_a_future_of_512_kib_runs_in_a_debug_build() -> Result {
     assert_eq!(runs.recv().await, Some(7));
     Ok(())
 }
+
+#[tokio::test]
+async fn second_schedule_of_one_name_is_refused_until_the_first_is_stopped() -> Result {
+    let client = Client::connect("memory://two-schedules").await?;
+    let job = |_, _| ready(anyhow::Ok(()));
+    let daily = |lock: lockwright::Lock| lock.spawn_every(24 * HOUR, job);
+    let hourly = client.lock("backup").spawn_every(HOUR, job)?;
+    assert_refused(daily(client.lock("backup")), "already has a schedule");
+    assert_refused(daily(client.fair_lock("backup")), "already has a schedule");
+    let _other_name = daily(client.lock("backup-daily"))?;
+    let other_host = Client::connect("memory://two-schedules").await?;
+    let _same_job = other_host.lock("backup").spawn_every(HOUR, job)?;
+
+    // The call of `stop` frees the name. Neither the end of that runner nor a dropped handle frees it again.
+    let stopped = hourly.stop();
+    drop(daily(client.lock("backup"))?);
+    stopped.await;
+    assert_refused(daily(client.lock("backup")), "already has a schedule");
+
+    client.close().await;
+    assert_eq!(daily(client.lock("backup")).err(), Some(LockError::Closed));
+    Ok(())
+}

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::{Instant, sleep, timeout};
@@ -31,11 +31,12 @@ const BACKLOG: u32 = 3;
 const RECORD_TIME: Duration = Duration::from_millis(200);
 
 /// The branches that the programs with runners have to reach.
-pub const BRANCHES: [&str; 8] = [
+pub const BRANCHES: [&str; 9] = [
     "the job has succeeded",
     "the job has not completed",
     "the job is left to another host",
     "a runner catches up",
+    "a second schedule is refused",
     "a fault excuses a repeat",
     "a stop waits for a run",
     "a stop times out",
@@ -47,6 +48,8 @@ pub struct Slots {
     first_at: Instant,
     begun_at: BTreeMap<u32, Instant>,
     successes: BTreeMap<u32, Success>,
+    /// Each client's entry is alive until its schedule is stopped.
+    schedules: BTreeMap<usize, Weak<()>>,
 }
 
 #[derive(Clone, Copy)]
@@ -64,6 +67,7 @@ impl Slots {
             first_at: Instant::now() + LEAD,
             begun_at: BTreeMap::new(),
             successes: BTreeMap::new(),
+            schedules: BTreeMap::new(),
         }
     }
 }
@@ -111,12 +115,27 @@ impl Caller {
                 job.lock.spawn_every(PERIOD, move |held, time| own.clone().run_slot(held, time))
             }
         };
+        let earlier = self.world.observer().slots.schedules.get(&self.client).cloned();
+        let is_second = step.pause.is_none() && earlier.is_some_and(|it| it.strong_count() > 0);
         let runner = match spawned {
             Ok(runner) => runner,
+            Err(LockError::Refused(_)) if is_second => {
+                return debug!("a second schedule is refused");
+            }
             Err(error) => {
                 return self.on_error(step.target.name, Call::Acquire(&step.lock_step()), &error);
             }
         };
+        let detail = || "a client has two schedules of one name".to_owned();
+        self.check(Property::OneSuccessPerSlot, !is_second, detail);
+        let until_stop = Arc::new(());
+        if step.pause.is_none() {
+            self.world
+                .observer()
+                .slots
+                .schedules
+                .insert(self.client, Arc::downgrade(&until_stop));
+        }
         // The library's tasks outlive a kill.
         let _stops = OnDrop(|| drop(runner.stop()));
         sleep(step.lifetime).await;
@@ -124,6 +143,7 @@ impl Caller {
 
         self.event("stops", step.target.name);
         let stopped = runner.stop();
+        drop(until_stop);
         job.is_stopped.store(true, Relaxed);
         if job.is_running.load(Relaxed) {
             debug!("a stop waits for a run");
