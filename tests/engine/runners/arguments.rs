@@ -25,6 +25,7 @@ async fn bad_arguments_fail_at_the_call() -> Result {
     assert_refused(lock.spawn_at(|time| Some(time + HOUR), job), "fixed times");
     assert_refused(lock.spawn_at(Some, job), "in the future");
     assert_refused(lock.spawn_at(|_| None, job), "in the future");
+    assert_refused(lock.spawn_at(|_| None, job), "search for the next");
     assert_refused(
         lock.spawn_at(|_| panic!("no time zone"), job),
         "no time zone",
