@@ -39,6 +39,19 @@ fn assert_refused(expression: &str, zone: &str, reason: &str) {
 }
 
 #[test]
+fn long_expression_is_refused_but_every_value_can_be_listed() {
+    assert_refused(
+        &format!("{}* * * * *", "*,".repeat(1000)),
+        "UTC",
+        "at most 1024 bytes",
+    );
+    let list =
+        |values: std::ops::Range<u8>| Vec::from_iter(values.map(|it| format!("{it:02}"))).join(",");
+    let expression = [0..60, 0..60, 0..24, 1..32, 1..13].map(list).join(" ") + " *";
+    assert_runs(&expression, "UTC", START, "%T", "00:00:01, 00:00:02");
+}
+
+#[test]
 fn times_of_day() {
     for (expression, expected) in [
         ("* * * * *", "05 00:01:00, 05 00:02:00"),
