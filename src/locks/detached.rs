@@ -51,8 +51,8 @@ impl Guard {
     /// # Errors
     ///
     /// * [`LockError::Lost`] if the lock was already lost.
-    /// * [`LockError::Refused`] if the lock has another guard of the same holder, in any client,
-    ///   it [combines](Lock::all) different kinds of lock, or the backend is not Redis, PostgreSQL,
+    /// * [`LockError::Refused`] if `time` is above 24 hours, the lock has another guard of the same holder,
+    ///   in any client, it [combines](Lock::all) different kinds of lock, or the backend is not Redis, PostgreSQL,
     ///   MySQL or memory. This guard is released.
     ///
     /// # Cancel safety
@@ -78,7 +78,8 @@ impl Guard {
     /// ```
     pub async fn detach(self, time: Duration) -> Result<Detached, LockError> {
         self.session().capabilities().require(Feature::Transfer)?;
-        self.ensure_can_keep(time)?;
+        self.ensure_can_keep()?;
+        validate::detached_time(time)?;
         let share = |view: &GuardView| (view.kind.limit(), view.kind.permits(view.permits()));
         if !self.status().views().is_sorted_by(|left, right| share(left) == share(right)) {
             return Err(LockError::Refused(format!(

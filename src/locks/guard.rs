@@ -11,13 +11,14 @@ use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
 use super::status::{self, MultiStatus, Status};
+use super::validate;
 use crate::engine::{
     CachedRead, Call, Claim, GuardPart, LockEntry, PollCheck, Release, Runner, Session,
 };
 use crate::error::{LockError, LossReason, Lost, quote};
-use crate::protocol::{Feature, MAX_LEASE, Request};
+use crate::protocol::{Feature, Request};
 use crate::runtime::{join_all, with_timers};
-use crate::telemetry::{self, HoldSpan};
+use crate::telemetry::HoldSpan;
 
 /// One element per name. A single name needs no allocation.
 pub(crate) type PerName<T> = SmallVec<[T; 1]>;
@@ -232,8 +233,7 @@ impl Guard {
 
     /// Leaves the lock held for `time`, even if this process exits.
     ///
-    /// A `time` above 24 hours is clamped to that, with a warning in the log. Within the work of a
-    /// call, use [`Held::keep_for`](crate::Held::keep_for).
+    /// The limit is 24 hours. Within the work of a call, use [`Held::keep_for`](crate::Held::keep_for).
     ///
     /// If the holder has several guards, the lock is kept in this guard's mode. The other guards stay valid,
     /// and can still be re-entered. In the Redisson format, if several of them call this, a request that timed
@@ -250,6 +250,7 @@ impl Guard {
     ///   if another guard shares the hold, and too few Redlock servers grant a second one to keep.
     /// * [`LockError::Unavailable`] if the backend could not be reached for that second hold. This guard
     ///   is released.
+    /// * [`LockError::Refused`] if `time` is above 24 hours. The lock is kept for 24 hours.
     /// * [`LockError::Refused`] on ZooKeeper, where no lock outlives its session, and on etcd for
     ///   a shared read lock while a writer is waiting. The lock is released.
     ///
@@ -273,28 +274,25 @@ impl Guard {
     /// # }
     /// ```
     pub async fn keep_for(mut self, time: Duration) -> Result<(), LockError> {
-        self.keep(time).await
+        self.keep(time).await?;
+        validate::kept_time(time)
     }
 
     /// The guard must then be dropped.
     pub(super) fn keep(&mut self, time: Duration) -> BoxFuture<'_, Result<(), LockError>> {
         Box::pin(async move {
-            self.ensure_can_keep(time)?;
+            self.ensure_can_keep()?;
             let keep = join_all(self.parts.drain(..).map(|part| part.keep(time)));
             let kept = with_timers(pin!(keep)).await;
             commit_kept(kept.into_iter().filter_map(Result::transpose)).map(drop)
         })
     }
 
-    pub(super) fn ensure_can_keep(&self, time: Duration) -> Result<(), LockError> {
+    pub(super) fn ensure_can_keep(&self) -> Result<(), LockError> {
         if !self.is_held() {
             return Err(LockError::Lost);
         }
-        self.session().capabilities().require(Feature::KeptHolds)?;
-        if time > MAX_LEASE {
-            telemetry::keep_for_clamped(self.name(), time);
-        }
-        Ok(())
+        Ok(self.session().capabilities().require(Feature::KeptHolds)?)
     }
 
     /// Atomically turns a write lock into a read lock: no writer can acquire it in between.

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 
 use super::guard::Guard;
 use super::status::{self, MultiStatus, Status};
+use super::validate;
 use crate::engine::{GuardView, Session};
 use crate::error::LockError;
 use crate::protocol::Feature;
@@ -140,6 +141,7 @@ impl Held {
     /// # Errors
     ///
     /// Returns [`LockError::Refused`] on ZooKeeper, and [`LockError::Lost`] once the work has ended.
+    /// A `time` above 24 hours is refused too, but the lock is then kept for 24 hours.
     ///
     /// If the lock cannot be kept afterwards, the enclosing call returns the error of [`Guard::keep_for`].
     /// That can be [`LockError::Unavailable`] although the work has finished, so do not retry it blindly.
@@ -167,7 +169,7 @@ impl Held {
         let mut keep_for = self.0.keep_for.lock_unpoisoned();
         self.ensure_running()?;
         *keep_for = Some(time);
-        Ok(())
+        validate::kept_time(time)
     }
 
     pub(super) fn requested_keep(&self) -> Option<Duration> {

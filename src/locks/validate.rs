@@ -1,5 +1,7 @@
 //! Argument checks that run before a request is sent.
 
+use std::time::Duration;
+
 use crate::engine::{LockOptions, MAX_STORED_NAME_BYTES, Session};
 use crate::error::LockError;
 use crate::owner::Owner;
@@ -30,6 +32,26 @@ pub fn current_owner() -> Result<(), LockError> {
     Owner::current().map_or(Ok(()), |owner| {
         size("owner", owner.as_str(), MAX_OWNER_BYTES)
     })
+}
+
+/// Follows the request, which keeps the lock for as long as it can. A release would let the work repeat at once.
+pub fn kept_time(time: Duration) -> Result<(), LockError> {
+    match time <= MAX_LEASE {
+        true => Ok(()),
+        false => Err(LockError::Refused(format!(
+            "cannot keep a lock for {time:?}, so it is kept for the maximum of 24 hours \
+             (for a longer time, record the work with call_once)"
+        ))),
+    }
+}
+
+pub fn detached_time(time: Duration) -> Result<(), LockError> {
+    match time <= MAX_LEASE {
+        true => Ok(()),
+        false => Err(LockError::Refused(format!(
+            "cannot detach a lock for {time:?}: expected at most 24 hours"
+        ))),
+    }
 }
 
 pub fn pattern(pattern: &str) -> Result<(), LockError> {

@@ -137,24 +137,3 @@ async fn lost_lock_is_logged_once_with_name_token_and_reason() -> Result {
     }
     Ok(())
 }
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn keep_for_warns_only_when_it_clamps() -> Result {
-    let server = Server::start();
-    let _collecting = logs::collect();
-    let client = Client::connect(server.url()).await?;
-    let day = 24 * 60 * 60 * SECOND;
-    client.lock("exact").await?.keep_for(day).await?;
-    client.lock("longer").await?.keep_for(2 * day).await?;
-
-    let mut warnings = logs::thread_lines();
-    warnings.retain(|line| line.starts_with("WARN"));
-    assert!(
-        matches!(&warnings[..], [line] if line.contains("24 hours") && line.contains("longer")),
-        "{warnings:?}"
-    );
-    let remaining = client.inspect("longer").await?[0].holders[0].left;
-    assert!(remaining.is_some_and(|remaining| day / 2 < remaining && remaining <= day));
-    Ok(())
-}
