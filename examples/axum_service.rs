@@ -63,12 +63,15 @@ impl App {
     }
 
     async fn load(&self, key: &str) -> ApiResult<Option<u64>> {
-        let value = self.database.fenced(key).get().await?;
-        value.map(|text| text.parse()).transpose().map_err(|_| ApiError::CorruptValue)
+        parse(self.database.fenced(key).peek().await?)
     }
 
-    /// Stores a value under the lock's name. The token rejects a stale holder once a later one has
-    /// written.
+    /// Reads the value under the lock's name, and stores the token, so that no stale holder can write afterwards.
+    async fn load_for_update(&self, held: &Held) -> ApiResult<Option<u64>> {
+        parse(self.database.fenced(held.name()).get(held.token()).await?)
+    }
+
+    /// Stores a value under the lock's name, unless a later holder has stored its token.
     async fn store(&self, held: &Held, value: u64) -> ApiResult<Json<u64>> {
         let row = self.database.fenced(held.name());
         row.set(held.token(), &value.to_string()).await?;
@@ -87,6 +90,10 @@ impl App {
         let lock = self.account_lock(account);
         lock.call(async |held| Ok(self.load(held.name()).await?.unwrap_or(0))).await
     }
+}
+
+fn parse(value: Option<String>) -> ApiResult<Option<u64>> {
+    value.map(|text| text.parse()).transpose().map_err(|_| ApiError::CorruptValue)
 }
 
 /// Runs a write under `lock`. axum drops a handler whose client disconnects, so the write has to
@@ -119,6 +126,8 @@ async fn deposit(
 ) -> ApiResult<Json<u64>> {
     let lock = app.account_lock(&account);
     write(lock, async move |held| {
+        // `balance` stores no token, so fence before it reads.
+        app.load_for_update(&held).await?;
         // This re-enters the lock, which fails after a loss. So it must come before the write.
         let balance = app.balance(&account).await?;
         app.store(&held, balance + u64::from(amount)).await
@@ -130,7 +139,7 @@ async fn deposit(
 async fn create_invoice(State(app): State<App>) -> ApiResult<Json<u64>> {
     let lock = app.client.fair_lock("invoices").timeout(ACQUIRE_TIMEOUT).fail_fast();
     write(lock, async move |held| {
-        let last = app.load(held.name()).await?.unwrap_or(0);
+        let last = app.load_for_update(&held).await?.unwrap_or(0);
         app.store(&held, last + 1).await
     })
     .await

@@ -31,7 +31,7 @@ async fn main() -> Result<()> {
     );
     println!(
         "A's write was rejected; the document is {:?}",
-        document.get().await?
+        document.peek().await?
     );
 
     // A check in the write alone would let A commit between B's read and B's write.

@@ -9,7 +9,7 @@
 //! options are `--workers N`, `--stock N` and `--json`. Start reading at [`sell`].
 //!
 //! The workers hold guards, so that one loop can run with and without a lock. A service would sell
-//! within `call_to_completion`, and fence before it reads the stock, as `leader.rs` shows.
+//! within `call_to_completion`, as `leader.rs` shows.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -90,14 +90,17 @@ async fn sell(url: &str, Worker { id, scenario }: Worker) -> Result<Vec<Sale>> {
         };
         let started = UNIX_EPOCH.elapsed()?;
 
-        let remaining: usize = stock.get().await?.context("the stock is missing")?.parse()?;
+        let token = scenario.token(guard.as_ref());
+        let remaining: usize = match stock.get(token).await {
+            Err(LockError::Lost) => continue, // the token is stale already
+            read => read?.context("the stock is missing")?.parse()?,
+        };
         if remaining == 0 {
             break;
         }
         sleep(if should_pause { PAUSE } else { PAYMENT_TIME }).await;
         should_pause = false;
 
-        let token = scenario.token(guard.as_ref());
         match stock.set(token, &(remaining - 1).to_string()).await {
             Ok(()) => sales.push(Sale {
                 worker: id,

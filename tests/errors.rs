@@ -300,7 +300,7 @@ async fn redlock_refusals() -> Result<Vec<LockError>> {
     let client = Client::connect(format!("redlock://{}?lease=1s", hosts.join(","))).await?;
     Ok(vec![
         client.semaphore("a", 2).await.unwrap_err(),
-        client.fenced("a").get().await.unwrap_err(),
+        client.fenced("a").peek().await.unwrap_err(),
     ])
 }
 
@@ -313,7 +313,7 @@ async fn redisson_refusals() -> Result<Vec<LockError>> {
     let load = async { Ok::<_, LockError>(7) };
     Ok(vec![
         client.semaphore("b", 2).await.unwrap_err(),
-        client.fenced("b").get().await.unwrap_err(),
+        client.fenced("b").peek().await.unwrap_err(),
         client.rw_lock("b").cached().get(load).await.unwrap_err(),
         owner.scope(client.rw_lock("a").read()).await.unwrap_err(),
     ])
@@ -327,7 +327,7 @@ async fn zookeeper_refusals() -> Result<Vec<LockError>> {
     let other = Client::connect(server.url()).await?;
     support::service::zookeeper_shell(server.port(), &["create /a%value theirs"]);
     Ok(vec![
-        client.fenced("a").get().await.unwrap_err(),
+        client.fenced("a").peek().await.unwrap_err(),
         owner.scope(other.lock("a")).await.unwrap_err(),
         client.lock("b").lease(SECOND).await.unwrap_err(),
         client.rw_lock("b").write().await?.downgrade().await.unwrap_err(),

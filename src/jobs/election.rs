@@ -211,7 +211,7 @@ impl Election {
 
     async fn read_announcement(&self) -> Result<Option<Announcement>, LockError> {
         self.lock.validate()?;
-        let Some(text) = self.announcement.get().await? else {
+        let Some(text) = self.announcement.peek().await? else {
             return Ok(None);
         };
         Announcement::parse(&text).map(Some).ok_or_else(|| {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::validate;
 use crate::engine::Session;
 use crate::error::LockError;
-use crate::protocol::{Feature, FencedWrite};
+use crate::protocol::{Feature, FencedRead, FencedWrite};
 
 /// A string stored in the backend that rejects writes with a stale [token](crate::Guard::token).
 ///
@@ -14,8 +14,8 @@ use crate::protocol::{Feature, FencedWrite};
 /// resource can reject that write. For data in your own database, use a
 /// [token column](crate::Guard::token).
 ///
-/// A token is stale only once a later holder has written. So a paused holder's write can still land
-/// between the next holder's [`get`](Self::get) and [`set`](Self::set), and is then overwritten.
+/// A token is stale once a later holder has called [`get`](Self::get), [`set`](Self::set) or
+/// [`delete`](Self::delete). So no earlier holder can write between your `get` and your `set`.
 ///
 /// # Examples
 ///
@@ -27,9 +27,10 @@ use crate::protocol::{Feature, FencedWrite};
 /// let stale_token = lock.lock().await?.token();
 ///
 /// let guard = lock.lock().await?;
-/// stock.set(guard.token(), "11").await?;
-/// assert_eq!(stock.set(stale_token, "12").await, Err(lockwright::LockError::Lost));
-/// assert_eq!(stock.get().await?.as_deref(), Some("11"));
+/// let pairs = stock.get(guard.token()).await?.map_or(Ok(12), |text| text.parse())?;
+/// assert_eq!(stock.set(stale_token, "5").await, Err(lockwright::LockError::Lost));
+/// stock.set(guard.token(), &(pairs - 1).to_string()).await?;
+/// assert_eq!(stock.peek().await?.as_deref(), Some("11"));
 /// # Ok(())
 /// # }
 /// ```
@@ -44,18 +45,45 @@ impl Fenced {
         Self { session, name }
     }
 
-    /// Returns the value, or `None` if it has not been set or was deleted.
+    /// Returns the value, or `None` if it has not been set or was deleted, and rejects all lower tokens from now on.
+    ///
+    /// This is a write: it stores `token` for good, even if there is no value. Pass the token of an exclusive,
+    /// fair or write lock. To read without one, use [`peek`](Self::peek).
+    ///
+    /// # Errors
+    ///
+    /// As for [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the token may be stored even if it is dropped.
+    pub async fn get(&self, token: i64) -> Result<Option<String>, LockError> {
+        self.validate()?;
+        match self
+            .session
+            .with_retry(|backend| backend.fence_and_read(&self.name, token))
+            .await?
+        {
+            FencedRead::Current(value) => Ok(value),
+            FencedRead::Stale => Err(LockError::Lost),
+        }
+    }
+
+    /// Returns the value for an observer, or `None` if it has not been set or was deleted.
+    ///
+    /// It stores no token, so a stale holder can still change the value. To compute a write from it, use
+    /// [`get`](Self::get).
     ///
     /// # Errors
     ///
     /// Returns [`LockError::Refused`] if the backend does not support fenced values, and
     /// [`LockError::Unavailable`] if it does not respond.
-    pub async fn get(&self) -> Result<Option<String>, LockError> {
+    pub async fn peek(&self) -> Result<Option<String>, LockError> {
         self.validate()?;
         Ok(self.session.with_retry(|backend| backend.read_fenced(&self.name)).await?)
     }
 
-    /// Writes the value, unless it was already written with a larger token.
+    /// Writes the value, unless `token` is stale.
     ///
     /// Fenced values never expire, so use them for long-lived resources rather than one per request.
     ///
@@ -80,7 +108,7 @@ impl Fenced {
         }
     }
 
-    /// Deletes the value, unless it was already written with a larger token.
+    /// Deletes the value, unless `token` is stale.
     ///
     /// The backend keeps the name and the token, so that a stale holder cannot recreate the value.
     ///

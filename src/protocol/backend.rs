@@ -34,7 +34,16 @@ pub struct ServerInfo {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FencedWrite {
     Written,
-    /// Rejected, because the value was already written with a larger token.
+    /// Rejected, because a larger token is stored.
+    Stale,
+}
+
+/// The outcome of reading a fenced value with a token.
+#[derive(Debug)]
+pub enum FencedRead {
+    /// The token is stored.
+    Current(Option<String>),
+    /// Rejected, because a larger token is stored.
     Stale,
 }
 
@@ -208,7 +217,7 @@ pub trait Backend: Send + Sync + 'static {
 
     // ----- Fencing -----
 
-    /// Writes a fenced value, unless it was already written with a larger token.
+    /// Writes a fenced value, unless a larger token is stored.
     async fn write_fenced(&self, _name: &str, _token: i64, _value: &str) -> Result<FencedWrite> {
         Err(self.capabilities().unsupported(Feature::FencedValues))
     }
@@ -228,6 +237,12 @@ pub trait Backend: Send + Sync + 'static {
     /// Removes a fenced value under the same condition, and keeps its token.
     async fn delete_fenced(&self, _name: &str, _token: i64) -> Result<FencedWrite> {
         Err(self.capabilities().unsupported(Feature::FencedDelete))
+    }
+
+    /// Reads a fenced value under the same condition, and stores `token`, even if there is no value. No
+    /// write with a lower token can follow the read.
+    async fn fence_and_read(&self, _name: &str, _token: i64) -> Result<FencedRead> {
+        Err(self.capabilities().unsupported(Feature::FencedValues))
     }
 
     /// Reads a fenced value.

@@ -15,7 +15,7 @@ pub enum Feature {
     Semaphores,
     /// Semaphores that admit several holders at once.
     CountingSemaphores,
-    /// `Backend::write_fenced` and `Backend::read_fenced`.
+    /// `Backend::write_fenced`, `Backend::fence_and_read` and `Backend::read_fenced`.
     FencedValues,
     /// `Operation::Keep`.
     KeptHolds,

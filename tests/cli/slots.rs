@@ -24,7 +24,7 @@ pub async fn complete(client: &Client, job: &str, seconds: u64) -> Result {
 }
 
 async fn record(client: &Client, job: &str) -> Result<u64> {
-    let text = client.fenced(format!("{job}:slot")).get().await?.context("no record")?;
+    let text = client.fenced(format!("{job}:slot")).peek().await?.context("no record")?;
     Ok(text.trim_start_matches("completed ").parse()?)
 }
 
@@ -370,7 +370,7 @@ async fn assert_record_can_be_deleted(fixture: &Fixture, url: &str) -> Result {
     for job in ["old", &long] {
         run(&format!("reset-slot {job} --delete --yes")).await?.assert_code(0);
     }
-    assert_eq!(foreign.get().await?.as_deref(), Some("web-3"));
+    assert_eq!(foreign.peek().await?.as_deref(), Some("web-3"));
     crate::runners::assert_deleted_job_waits_like_a_new_one(fixture, url).await
 }
 

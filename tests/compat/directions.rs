@@ -1,5 +1,16 @@
 //! Runs a scenario as an upgrade and as a rollback.
 
+/// Gives the release's `Fenced::get` its current name.
+pub trait Peek {
+    async fn peek(&self) -> Result<Option<String>, released::LockError>;
+}
+
+impl Peek for released::Fenced {
+    async fn peek(&self) -> Result<Option<String>, released::LockError> {
+        self.get().await
+    }
+}
+
 /// Defines the module `$name` from `scenarios/$name.rs`, which uses `first_build` and `second_build`.
 /// The builds have distinct types, so the file is compiled for each direction.
 macro_rules! both_directions {
@@ -25,11 +36,15 @@ macro_rules! both_directions {
     (@include $name:ident) => {
         pub mod upgrade {
             use {lockwright as second_build, released as first_build};
+            #[allow(unused_imports, reason = "only some scenarios read a value")]
+            use crate::directions::Peek;
             include!(concat!("scenarios/", stringify!($name), ".rs"));
         }
 
         pub mod rollback {
             use {lockwright as first_build, released as second_build};
+            #[allow(unused_imports, reason = "only some scenarios read a value")]
+            use crate::directions::Peek;
             include!(concat!("scenarios/", stringify!($name), ".rs"));
         }
     };

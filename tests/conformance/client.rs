@@ -79,7 +79,7 @@ pub async fn invalid_input_is_refused(backend: &Backend) -> Result {
         );
     }
     assert!(matches!(
-        client.fenced("").get().await,
+        client.fenced("").peek().await,
         Err(LockError::Refused(_))
     ));
     let unusual_names = [

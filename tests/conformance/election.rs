@@ -43,6 +43,6 @@ pub async fn campaign_spares_an_unrelated_value(backend: &Backend) -> Result {
         client.election("a").campaign("me").await,
         Err(LockError::Refused(_))
     ));
-    assert_eq!(value.get().await?.as_deref(), Some("unrelated"));
+    assert_eq!(value.peek().await?.as_deref(), Some("unrelated"));
     Ok(())
 }

@@ -48,7 +48,7 @@ pub async fn schedule_runs_each_time_once_through_a_failure(backend: &Backend) -
     assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");
     let latest = times.last().expect("a run").duration_since(UNIX_EPOCH)?.as_millis();
     assert_eq!(
-        clients[0].fenced("a:slot").get().await?,
+        clients[0].fenced("a:slot").peek().await?,
         Some(format!("completed {latest}"))
     );
     wait_until_no_locks(&clients[0]).await;
@@ -75,7 +75,7 @@ pub async fn new_host_continues_a_failed_time(backend: &Backend) -> Result {
     }
     let millis = time.get().expect("a time").duration_since(UNIX_EPOCH)?.as_millis();
     assert_eq!(
-        clients[0].fenced("a:slot").get().await?,
+        clients[0].fenced("a:slot").peek().await?,
         Some(format!("completed {millis}"))
     );
     wait_until_no_locks(&clients[0]).await;

@@ -259,6 +259,8 @@ macro_rules! direct_cases {
             ],
             fenced: [
                 stale_token_is_rejected: FencedValues,
+                get_rejects_earlier_tokens_from_then_on: FencedValues,
+                racing_holders_lose_no_update: FencedValues,
                 deleted_value_still_rejects_stale_tokens: FencedDelete,
             ],
         }

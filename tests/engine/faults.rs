@@ -24,7 +24,7 @@ async fn outage_fails_every_request_of_one_client() -> Result {
     assert_eq!(started.elapsed().as_secs(), 10);
     assert!(is_unavailable(client.lock("a").try_lock().await));
     assert!(is_unavailable(client.lock_all(["a", "b"]).await));
-    assert!(is_unavailable(client.fenced("a").get().await));
+    assert!(is_unavailable(client.fenced("a").peek().await));
     assert!(is_unavailable(client.inspect("*").await));
     assert!(is_unavailable(client.ping().await));
     other.lock("a").await?.unlock().await?;

@@ -103,7 +103,7 @@ fn use_after_runtime_shutdown(backend: Backend) -> Result {
         Some(LockError::Closed)
     );
     assert_eq!(
-        second.block_on(client.fenced("a").get()).err(),
+        second.block_on(client.fenced("a").peek()).err(),
         Some(LockError::Closed)
     );
     second.block_on(client.close());

@@ -151,7 +151,7 @@ async fn slots(a: &Client, b: &Client) -> TestResult {
     };
     assert_eq!(run(a, 60).await?, Some(7));
     assert_eq!([run(b, 60).await?, run(b, 59).await?], [None, None]);
-    let record = b.fenced("report:slot").get().await?;
+    let record = b.fenced("report:slot").peek().await?;
     assert_eq!(record.as_deref(), Some("completed 60000"));
     assert_eq!(run(b, 61).await?, Some(7));
     Ok(())

@@ -240,15 +240,17 @@ async fn fenced(target: &Target, a: &Client, b: &Client) -> TestResult {
     let value = a.fenced("v").clone();
     assert!(!format!("{value:?}").is_empty());
     assert_eq!(
-        send::<Result<Option<String>, LockError>>(value.get()).await?,
+        send::<Result<Option<String>, LockError>>(value.peek()).await?,
         None
     );
     let stale = a.lock("v").await?.token();
     let guard = b.lock("v").await?;
     send::<Result<(), LockError>>(value.set(guard.token(), "1")).await?;
+    let read = send::<Result<Option<String>, LockError>>(value.get(guard.token())).await?;
+    assert_eq!(read.as_deref(), Some("1"));
     value.set(guard.token(), "2").await?;
     assert_eq!(value.set(stale, "3").await, Err(LockError::Lost));
-    assert_eq!(b.fenced("v").get().await?.as_deref(), Some("2"));
+    assert_eq!(b.fenced("v").peek().await?.as_deref(), Some("2"));
     Ok(())
 }
 
@@ -314,7 +316,7 @@ async fn handles_and_deletion(a: &Client, b: &Client) -> TestResult {
     let value = a.fenced("deleted");
     value.set(1, "value").await?;
     value.delete(2).await?;
-    assert_eq!(value.get().await?, None);
+    assert_eq!(value.peek().await?, None);
     assert_eq!(value.set(1, "stale").await, Err(LockError::Lost));
     Ok(())
 }

@@ -33,7 +33,7 @@ async fn period_is_aligned_to_the_epoch_and_shares_the_record_of_call_once() -> 
     let millis = time.duration_since(UNIX_EPOCH)?.as_millis();
     assert_eq!(millis % HOUR.as_millis(), 0);
     assert_eq!(
-        client.fenced("report:runner").get().await?,
+        client.fenced("report:runner").peek().await?,
         Some(format!("begun {millis}"))
     );
     assert_eq!(

@@ -109,7 +109,8 @@ async fn foreign_fenced_key_is_refused_and_preserved() {
     let fenced = connect(server.url()).await.fenced("a");
     for value in FOREIGN_VALUES {
         let foreign = ForeignKey::create(&server, "lockwright:{a}:fenced", value);
-        foreign.assert_refuses(fenced.get()).await;
+        foreign.assert_refuses(fenced.peek()).await;
+        foreign.assert_refuses(fenced.get(1)).await;
         foreign.assert_refuses(fenced.set(i64::MAX, "new")).await;
     }
 }

@@ -384,7 +384,7 @@ async fn large_fenced_reads_leave_the_lock_connection_open() -> Result {
 
     let (fenced, value) = (client.fenced("catalogue"), "x".repeat(500_000));
     fenced.set(guard.token(), &value).await?;
-    let reads = futures_util::future::try_join_all((0..20).map(|_| fenced.get())).await?;
+    let reads = futures_util::future::try_join_all((0..20).map(|_| fenced.peek())).await?;
     assert!(reads.iter().all(|read| read.as_ref() == Some(&value)));
     assert_eq!(server.clients()[0]["id"], connection_id);
 

@@ -70,7 +70,7 @@ async fn candidate_that_is_deposed_while_announcing_stands_again() -> Result {
     let election = one.election("a");
     let mut campaign = pin!(election.campaign("first"));
     // The announcement is written as soon as it is sent, and the reply takes another poll.
-    while other.fenced("a:leader").get().await?.is_none() {
+    while other.fenced("a:leader").peek().await?.is_none() {
         assert!(poll_once(&mut campaign).await.is_pending());
     }
     other.force_release(&other.inspect("a").await?[0]).await?;

@@ -144,11 +144,11 @@ impl Data<'_> {
         }
         for (name, text) in values {
             let value = self.client.fenced(name);
-            assert_eq!(value.get().await?.as_deref(), Some(text), "{name}");
+            assert_eq!(value.peek().await?.as_deref(), Some(text), "{name}");
             assert_eq!(value.set(token - 1, "stale").await, Err(LockError::Lost));
             for (token, text) in [(token, "same holder"), (new_token, "next holder")] {
                 value.set(token, text).await?;
-                assert_eq!(value.get().await?.as_deref(), Some(text), "{name}");
+                assert_eq!(value.peek().await?.as_deref(), Some(text), "{name}");
             }
             assert_eq!(value.set(token, "stale").await, Err(LockError::Lost));
         }
@@ -157,11 +157,11 @@ impl Data<'_> {
 
     async fn deleted_value_keeps_its_token(&self, new_token: i64) -> Result<()> {
         let value = self.client.fenced("deleted");
-        assert_eq!(value.get().await?, None);
+        assert_eq!(value.peek().await?, None);
         let stale = value.set(self.written.tokens["stock"] - 1, "stale").await;
         assert_eq!(stale, Err(LockError::Lost));
         value.set(new_token, "back").await?;
-        assert_eq!(value.get().await?.as_deref(), Some("back"));
+        assert_eq!(value.peek().await?.as_deref(), Some("back"));
         Ok(())
     }
 

@@ -85,7 +85,7 @@ async fn format_0_opens_in_the_namespace_lw() -> Result<()> {
     let (fixture, server) = (Fixture::read(0, "redis")?, Server::start());
     load(&fixture, 0, &server)?;
     let client = Client::connect(server.url()).await?;
-    assert_eq!(client.fenced("stock").get().await?, None);
+    assert_eq!(client.fenced("stock").peek().await?, None);
     assert_opens_whole(
         &format!("{}?namespace=lw", server.url()),
         &fixture.client,

@@ -9,7 +9,7 @@ use crate::encode::{self, Item};
 use crate::protocol::{Claim, Event, Request, Strings, codec, ticket_number};
 
 pub const INSPECT_SCRIPT: &str = include_str!("../../../lua/inspect.v2.lua");
-pub const FENCED_SCRIPT: &str = include_str!("../../../lua/fenced.v3.lua");
+pub const FENCED_SCRIPT: &str = include_str!("../../../lua/fenced.v4.lua");
 
 /// Stands for the plain command. Call it with [`ScriptCall::inspect`].
 pub const QUEUE_PTTL_SCRIPT: &str = "return redis.call('PTTL', KEYS[2])";

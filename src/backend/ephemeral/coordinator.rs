@@ -84,10 +84,25 @@ pub enum EnqueueError {
     Uncertain(#[from] BackendError),
 }
 
+/// The nodes of a fenced value, which [`fenced`](super::fenced) explains. Both hold a [`FencedValue`].
+#[derive(Clone, Copy)]
+pub enum ValueNode {
+    Value,
+    Floor,
+}
+
+#[derive(Default)]
 pub struct VersionedValue {
-    pub version: i64,
-    /// `None` if the node was created for a first write that has not happened yet.
+    /// `None` if the node does not exist.
+    pub version: Option<i64>,
+    /// Also `None` if the node was created for a first write that has not happened yet.
     pub content: Option<FencedValue>,
+}
+
+impl VersionedValue {
+    pub fn rejects(&self, token: i64) -> bool {
+        self.content.as_ref().is_some_and(|content| content.token > token)
+    }
 }
 
 /// Stored as `<token> <value>`.
@@ -189,12 +204,23 @@ pub trait Coordinator: Send + Sync + 'static {
     async fn find_values(&self, selection: &Selection) -> Result<Vec<String>>;
 
     /// Reads a fenced value linearizably. Fails if its node belongs to another application.
-    async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>>;
+    async fn read_value(&self, name: &str, node: ValueNode) -> Result<VersionedValue>;
 
     /// Writes a value if it still has `version`, or is still absent. Returns whether it wrote.
     async fn compare_and_set(
         &self,
         name: &str,
+        node: ValueNode,
+        version: Option<i64>,
+        data: Vec<u8>,
+    ) -> Result<bool>;
+
+    /// Like `compare_and_set` for the value's node. The same transaction deletes `floor`, which must be
+    /// unchanged too.
+    async fn replace_floor(
+        &self,
+        name: &str,
+        floor: &VersionedValue,
         version: Option<i64>,
         data: Vec<u8>,
     ) -> Result<bool>;

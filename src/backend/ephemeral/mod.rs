@@ -15,6 +15,7 @@
 
 mod admission;
 mod coordinator;
+mod fenced;
 mod lifetime;
 mod operations;
 mod queue;
@@ -37,8 +38,8 @@ use tokio::time::{sleep, timeout};
 
 use self::admission::Admission;
 pub use self::coordinator::{
-    Change, Coordinator, EnqueueError, FencedValue, Session, SessionEnd, VersionedValue, Watch,
-    check_version, foreign_data,
+    Change, Coordinator, EnqueueError, FencedValue, Session, SessionEnd, ValueNode, VersionedValue,
+    Watch, check_version, foreign_data,
 };
 use self::coordinator::{operation_timeout, request_timeout, timed_out};
 use self::operations::Operations;
@@ -47,8 +48,8 @@ use self::registry::{ExpiredNode, Registry};
 pub use self::shared_reads::SharedReads;
 use super::policy::ConnectionPolicy;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Check, Closer, Event, FencedWrite, HANDOFF_LEASE,
-    LockInfo, Operation, Reply, Request, Result, Selection,
+    Backend, BackendHandle, Capabilities, Check, Closer, Event, FencedRead, FencedWrite,
+    HANDOFF_LEASE, LockInfo, Operation, Reply, Request, Result, Selection,
 };
 
 const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -198,21 +199,11 @@ impl Backend for EphemeralBackend {
     }
 
     async fn write_fenced(&self, name: &str, token: i64, value: &str) -> Result<FencedWrite> {
-        self.with_timeout(async {
-            loop {
-                let stored = self.coordinator.read_value(name).await?;
-                let current = stored.as_ref().and_then(|stored| stored.content.as_ref());
-                if current.is_some_and(|current| current.token > token) {
-                    return Ok(FencedWrite::Stale);
-                }
-                let version = stored.map(|stored| stored.version);
-                let data = FencedValue::encode(token, value);
-                if self.coordinator.compare_and_set(name, version, data).await? {
-                    return Ok(FencedWrite::Written);
-                }
-            }
-        })
-        .await
+        self.with_timeout(fenced::write(&*self.coordinator, name, token, value)).await
+    }
+
+    async fn fence_and_read(&self, name: &str, token: i64) -> Result<FencedRead> {
+        self.with_timeout(fenced::fence_and_read(&*self.coordinator, name, token)).await
     }
 
     async fn list_fenced(&self, pattern: &str) -> Result<Vec<String>> {
@@ -223,8 +214,8 @@ impl Backend for EphemeralBackend {
     }
 
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {
-        let stored = self.with_timeout(self.coordinator.read_value(name)).await?;
-        Ok(stored.and_then(|stored| Some(stored.content?.value)))
+        let stored = self.with_timeout(self.coordinator.read_value(name, ValueNode::Value)).await?;
+        Ok(stored.content.map(|content| content.value))
     }
 }
 

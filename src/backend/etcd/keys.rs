@@ -19,7 +19,7 @@ use uuid::Uuid;
 use uuid::fmt::Simple;
 
 use super::proto::{KeyRange, KeyValue};
-use crate::backend::ephemeral::{Node, TicketData};
+use crate::backend::ephemeral::{Node, TicketData, ValueNode};
 use crate::protocol::{Kind, Request, Selection};
 
 /// Go's `RWMutex` names a key after the Unix time in nanoseconds.
@@ -51,8 +51,11 @@ impl Keys {
         format!("{}{}/{kind}/{id}", self.prefix, request.lock)
     }
 
-    pub fn fenced_value(&self, name: &str) -> String {
-        format!("{}{name}:fenced", self.prefix)
+    pub fn fenced_value(&self, name: &str, node: ValueNode) -> String {
+        match node {
+            ValueNode::Value => format!("{}{name}:fenced", self.prefix),
+            ValueNode::Floor => format!("{}{name}:fenced-floor", self.prefix),
+        }
     }
 
     /// The inverse of [`Keys::fenced_value`].

@@ -37,7 +37,7 @@ use self::session::SessionLease;
 use super::ephemeral::transport::{Credentials, Dialer, Failover};
 use super::ephemeral::{
     self, Coordinator, EnqueueError, FencedValue, Node, Queue, Session, SessionEnd, SharedReads,
-    TicketData, VersionedValue, Watch, WatchTarget, foreign_data,
+    TicketData, ValueNode, VersionedValue, Watch, WatchTarget, foreign_data,
 };
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
@@ -291,39 +291,67 @@ impl Coordinator for Etcd {
         Ok(kvs.iter().filter_map(|kv| self.keys.fenced_name(&kv.key)).collect())
     }
 
-    async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>> {
+    async fn read_value(&self, name: &str, node: ValueNode) -> Result<VersionedValue> {
         let connection = self.cluster.client().await?;
-        let key = self.keys.fenced_value(name);
+        let key = self.keys.fenced_value(name, node);
         let Some(kv) = connection.range(KeyRange::single(&key)).await?.kvs.pop() else {
-            return Ok(None);
+            return Ok(VersionedValue::default());
         };
         let content = FencedValue::decode(&kv.value);
         if content.is_none() || kv.lease_id().is_some() {
             return Err(foreign_data(&key));
         }
-        Ok(Some(VersionedValue {
-            version: kv.mod_revision,
+        Ok(VersionedValue {
+            version: Some(kv.mod_revision),
             content,
-        }))
+        })
     }
 
     async fn compare_and_set(
         &self,
         name: &str,
+        node: ValueNode,
         version: Option<i64>,
         data: Vec<u8>,
     ) -> Result<bool> {
         let connection = self.cluster.client().await?;
-        let key = self.keys.fenced_value(name);
-        let unchanged = match version {
-            Some(revision) => Compare::has_mod_revision(&key, revision),
-            None => Compare::is_absent(&key),
-        };
+        let key = self.keys.fenced_value(name, node);
         let txn = TxnRequest {
-            compare: vec![unchanged],
+            compare: vec![is_unchanged(&key, version)],
             success: vec![RequestOp::put(&key, data, None)],
             failure: Vec::new(),
         };
         Ok(connection.txn(txn).await?.succeeded)
+    }
+
+    async fn replace_floor(
+        &self,
+        name: &str,
+        floor: &VersionedValue,
+        version: Option<i64>,
+        data: Vec<u8>,
+    ) -> Result<bool> {
+        let connection = self.cluster.client().await?;
+        let key = self.keys.fenced_value(name, ValueNode::Value);
+        let floor_key = self.keys.fenced_value(name, ValueNode::Floor);
+        let txn = TxnRequest {
+            compare: vec![
+                is_unchanged(&key, version),
+                is_unchanged(&floor_key, floor.version),
+            ],
+            success: vec![
+                RequestOp::put(&key, data, None),
+                RequestOp::delete(&floor_key),
+            ],
+            failure: Vec::new(),
+        };
+        Ok(connection.txn(txn).await?.succeeded)
+    }
+}
+
+fn is_unchanged(key: &str, version: Option<i64>) -> Compare {
+    match version {
+        Some(revision) => Compare::has_mod_revision(key, revision),
+        None => Compare::is_absent(key),
     }
 }

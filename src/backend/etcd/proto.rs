@@ -184,13 +184,15 @@ pub struct RequestOp {
     request_range: Option<RangeRequest>,
     #[prost(message, optional, tag = "2")]
     request_put: Option<PutRequest>,
+    #[prost(message, optional, tag = "3")]
+    request_delete_range: Option<KeyRange>,
 }
 
 impl RequestOp {
     pub fn range(range: impl Into<RangeRequest>) -> Self {
         Self {
             request_range: Some(range.into()),
-            request_put: None,
+            ..Self::default()
         }
     }
 
@@ -202,8 +204,15 @@ impl RequestOp {
             ..PutRequest::default()
         };
         Self {
-            request_range: None,
             request_put: Some(put),
+            ..Self::default()
+        }
+    }
+
+    pub fn delete(key: &str) -> Self {
+        Self {
+            request_delete_range: Some(KeyRange::single(key)),
+            ..Self::default()
         }
     }
 
@@ -216,8 +225,8 @@ impl RequestOp {
             ..PutRequest::default()
         };
         Self {
-            request_range: None,
             request_put: Some(put),
+            ..Self::default()
         }
     }
 }

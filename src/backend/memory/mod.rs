@@ -19,8 +19,8 @@ use super::options::BackendOptions;
 use crate::clock::Clock;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, FaultInjection, Feature, FencedWrite, LockInfo,
-    Operation, Reply, Request, Result, Selection,
+    Backend, BackendHandle, Capabilities, FaultInjection, Feature, FencedRead, FencedWrite,
+    LockInfo, Operation, Reply, Request, Result, Selection,
 };
 use crate::sync::MutexExt;
 use crate::url::Url;
@@ -198,6 +198,17 @@ impl Backend for MemoryBackend {
         self.execute(|server| {
             let names = server.fenced_values.keys().filter(|name| selection.includes(name));
             names.map(|name| name.to_string()).collect()
+        })
+        .await
+    }
+
+    async fn fence_and_read(&self, name: &str, token: i64) -> Result<FencedRead> {
+        self.execute(|server| {
+            let value = server.fenced_values.get(name).and_then(|stored| stored.value.clone());
+            match server.update_fenced(name, token, value.clone()) {
+                FencedWrite::Written => FencedRead::Current(value),
+                FencedWrite::Stale => FencedRead::Stale,
+            }
         })
         .await
     }

@@ -49,10 +49,11 @@ use self::routing::on_primary;
 use self::supervisor::Handle;
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
+use crate::backend::sql_template::sql;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Check, Feature, FencedWrite, LockInfo, Operation, Reply,
-    Request, Result, Selection,
+    Backend, BackendHandle, Capabilities, Check, Feature, FencedRead, FencedWrite, LockInfo,
+    Operation, Reply, Request, Result, Selection,
 };
 use crate::url::Url;
 
@@ -235,6 +236,17 @@ impl Backend for MySqlBackend {
         let selection = Selection::matching(pattern);
         let names = keys.iter().filter_map(|key| self.keys.lock_name(key));
         Ok(names.filter(|name| selection.includes(name)).map(str::to_owned).collect())
+    }
+
+    async fn fence_and_read(&self, name: &str, token: i64) -> Result<FencedRead> {
+        let name = literal(self.keys.qualify(name));
+        let sql = sql!("mysql/fence_and_read", name = name, token = token);
+        Ok(self
+            .worker
+            .query(sql)
+            .await?
+            .pop()
+            .map_or(FencedRead::Stale, FencedRead::Current))
     }
 
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {

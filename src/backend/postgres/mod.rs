@@ -40,8 +40,8 @@ use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
 use crate::error::ConnectError;
 use crate::protocol::{
-    Backend, BackendHandle, Capabilities, Check, Closer, Feature, FencedWrite, LockInfo, Operation,
-    Reply, Request, Result, Selection, TicketId, TokenHint, codec,
+    Backend, BackendHandle, Capabilities, Check, Closer, Feature, FencedRead, FencedWrite,
+    LockInfo, Operation, Reply, Request, Result, Selection, TicketId, TokenHint, codec,
 };
 use crate::url::Url;
 
@@ -262,6 +262,20 @@ impl Backend for PostgresBackend {
             .filter_map(|key| self.keys.lock_name(key))
             .filter(|name| selection.includes(name))
             .collect())
+    }
+
+    async fn fence_and_read(&self, name: &str, token: i64) -> Result<FencedRead> {
+        // A new row is that of a deleted value, which no client has written. A `+` precedes any other value.
+        let sql = "INSERT INTO lockwright.fenced AS known VALUES ($1, $2::bigint, '', '', -1)
+            ON CONFLICT (name) DO UPDATE SET token = excluded.token WHERE known.token <= excluded.token
+            RETURNING CASE WHEN number >= 0 THEN '+' || value ELSE '' END,
+                CASE WHEN current_setting('synchronous_commit') <> 'remote_apply'
+                THEN set_config('synchronous_commit', 'on', true) END";
+        let params = [&*self.keys.qualify(name), &token.to_string()];
+        Ok(match self.connection.write(sql, &params).await?.pop() {
+            Some(row) => FencedRead::Current(row.strip_prefix('+').map(str::to_owned)),
+            None => FencedRead::Stale,
+        })
     }
 
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {

@@ -11,7 +11,7 @@ use crate::protocol::Strings;
 /// Take the source from here, because each further use of the constant can add a copy to the binary.
 pub static LOCK: Script = Script::new(LOCK_SCRIPT);
 pub static INSPECT: Script = Script::new(include_str!("../../../lua/inspect.v2.lua"));
-pub static FENCED: Script = Script::new(include_str!("../../../lua/fenced.v3.lua"));
+pub static FENCED: Script = Script::new(include_str!("../../../lua/fenced.v4.lua"));
 pub static DISCARD: Script = Script::new(include_str!("../../../lua/discard.v1.lua"));
 pub static EPOCH: Script = Script::new(include_str!("../../../lua/epoch.v1.lua"));
 pub static SWEEP: Script = Script::new(include_str!("../../../lua/sweep.v1.lua"));
@@ -158,7 +158,6 @@ mod tests {
     /// The hashes of released scripts. A line goes with its script, and never changes.
     const RELEASED: &str = "
         9a5015a19794ec7a12c7314ee9f329143c7a9233 discard.v1
-        d505039e4b2096a735daedec53324d7813382337 fenced.v3
         a6c3ace9080926444809004cc77b612ca15a718d inspect.v2
         34eda372e05ab8619c396ccbf8bbe7861f292f03 probe.v2
         3ae47a598240efce7660b93b3645d2a7399939ec redisson.v4
@@ -185,7 +184,7 @@ mod tests {
         assert_unchanged(&format!("{lock}+polling"), &POLLING_LOCK);
         assert_unchanged("discard.v1", &DISCARD);
         assert_unchanged("epoch.v1", &EPOCH);
-        assert_unchanged("fenced.v3", &FENCED);
+        assert_unchanged("fenced.v4", &FENCED);
         assert_unchanged("inspect.v2", &INSPECT);
         assert_unchanged("probe.v2", &DETECT_SHARDING);
         assert_unchanged("redisson.v4", &REDISSON);
@@ -195,7 +194,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "must not change")]
     fn detects_another_script_under_a_released_version() {
-        assert_unchanged("fenced.v3", &LOCK);
+        assert_unchanged("inspect.v2", &LOCK);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use percent_encoding::{
 use uuid::Uuid;
 use uuid::fmt::Hyphenated;
 
-use crate::backend::ephemeral::{Node, TicketData};
+use crate::backend::ephemeral::{Node, TicketData, ValueNode};
 use crate::protocol::{Kind, Request};
 
 /// The ASCII characters to escape in a path segment.
@@ -58,10 +58,14 @@ impl Keys {
     }
 
     /// The suffix is not a valid escape sequence, so the path cannot be that of a lock.
-    pub fn fenced_value(&self, name: &str) -> String {
+    pub fn fenced_value(&self, name: &str, node: ValueNode) -> String {
+        let suffix = match node {
+            ValueNode::Value => "%value",
+            ValueNode::Floor => "%token",
+        };
         // With the suffix, `.` and `..` are valid segments and stay unescaped.
         format!(
-            "{}/{}%value",
+            "{}/{}{suffix}",
             self.prefix,
             utf8_percent_encode(name, RESERVED)
         )

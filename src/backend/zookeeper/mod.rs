@@ -21,13 +21,13 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::BoxStream;
 use tokio::sync::Notify;
 
-use self::client::{Acl, Client, Connector, CreateMode, Error, Settings};
+use self::client::{Acl, Client, Connector, CreateMode, Error, Settings, Unchanged};
 use self::keys::Keys;
 use self::reader::Reader;
 use super::ephemeral::transport::{Credentials, Dialer, Failover};
 use super::ephemeral::{
-    self, Coordinator, EnqueueError, FencedValue, Node, Queue, Session, SessionEnd, VersionedValue,
-    Watch, WatchTarget, foreign_data,
+    self, Coordinator, EnqueueError, FencedValue, Node, Queue, Session, SessionEnd, ValueNode,
+    VersionedValue, Watch, WatchTarget, foreign_data,
 };
 use super::options::BackendOptions;
 use super::policy::ConnectionPolicy;
@@ -307,11 +307,11 @@ impl Coordinator for ZooKeeper {
         Ok(children.names.iter().filter_map(|name| keys::fenced_name(name)).collect())
     }
 
-    async fn read_value(&self, name: &str) -> Result<Option<VersionedValue>> {
+    async fn read_value(&self, name: &str, node: ValueNode) -> Result<VersionedValue> {
         let client = self.ensemble.client().await?;
-        let path = self.keys.fenced_value(name);
+        let path = self.keys.fenced_value(name, node);
         let (data, stat) = match client.after_quorum(client.get_data(&path)).await? {
-            Err(Error::NoNode) => return Ok(None),
+            Err(Error::NoNode) => return Ok(VersionedValue::default()),
             result => result?,
         };
         let content = FencedValue::decode(&data);
@@ -319,27 +319,70 @@ impl Coordinator for ZooKeeper {
         if stat.is_ephemeral || (content.is_none() && !is_unwritten) {
             return Err(foreign_data(&path));
         }
-        Ok(Some(VersionedValue {
-            version: stat.version.into(),
+        Ok(VersionedValue {
+            version: Some(stat.version.into()),
             content,
-        }))
+        })
     }
 
     async fn compare_and_set(
         &self,
         name: &str,
+        node: ValueNode,
         version: Option<i64>,
         data: Vec<u8>,
     ) -> Result<bool> {
         let client = self.ensemble.client().await?;
-        let path = self.keys.fenced_value(name);
+        let path = self.keys.fenced_value(name, node);
         let Some(version) = version else {
-            // Version 0 is reserved for an empty node, which any writer may overwrite. The caller
-            // reads again, because another application may have created the node first.
-            client.create_all(&path, CreateMode::Persistent, &self.acl).await?;
-            return Ok(false);
+            return self.create_unwritten(&client, &path).await;
         };
-        let write = || client.set_data(&path, &data, Some(version as i32));
+        self.write_value(&client, || {
+            client.set_data(&path, &data, Some(version as i32))
+        })
+        .await
+    }
+
+    async fn replace_floor(
+        &self,
+        name: &str,
+        floor: &VersionedValue,
+        version: Option<i64>,
+        data: Vec<u8>,
+    ) -> Result<bool> {
+        let client = self.ensemble.client().await?;
+        let path = self.keys.fenced_value(name, ValueNode::Value);
+        let floor_path = self.keys.fenced_value(name, ValueNode::Floor);
+        // A transaction cannot require that a znode is absent.
+        let (Some(version), Some(floor_version)) = (version, floor.version) else {
+            self.create_unwritten(&client, &path).await?;
+            return self.create_unwritten(&client, &floor_path).await;
+        };
+        let old = Unchanged {
+            path: &floor_path,
+            version: floor_version as i32,
+        };
+        let new = Unchanged {
+            path: &path,
+            version: version as i32,
+        };
+        self.write_value(&client, || client.delete_and_set_data(old, new, &data)).await
+    }
+}
+
+impl ZooKeeper {
+    /// Creates an empty znode, whose version 0 any writer may overwrite. Returns `false`, so that the caller
+    /// reads again: another application may have created it first.
+    async fn create_unwritten(&self, client: &Client, path: &str) -> Result<bool> {
+        client.create_all(path, CreateMode::Persistent, &self.acl).await?;
+        Ok(false)
+    }
+
+    /// Returns whether the conditional `write` has succeeded.
+    async fn write_value<F>(&self, client: &Client, write: impl Fn() -> F) -> Result<bool>
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
         let mut outcome = write().await;
         if let Err(Error::TooLarge { size, .. }) = outcome
             && self.settings.jute_maxbuffer.is_none()
@@ -348,8 +391,8 @@ impl Coordinator for ZooKeeper {
             outcome = write().await;
         }
         match outcome {
-            Ok(_) => Ok(true),
-            Err(Error::BadVersion) => Ok(false),
+            Ok(()) => Ok(true),
+            Err(Error::BadVersion | Error::NoNode) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }

@@ -29,7 +29,7 @@ impl BegunRecord {
 
     /// Fails instead of letting the runner overwrite a value of the application.
     pub async fn read(&self) -> Result<Option<SlotTime>, LockError> {
-        let Some(text) = self.value().get().await? else {
+        let Some(text) = self.value().peek().await? else {
             return Ok(None);
         };
         parse(&text).map(Some).ok_or_else(|| {
@@ -48,7 +48,7 @@ impl BegunRecord {
     /// Removes the record, but leaves a value of the application. `token` is that of the job's lock.
     #[cfg(feature = "cli")]
     pub async fn delete(&self, token: i64) -> Result<(), LockError> {
-        if self.value().get().await?.as_deref().and_then(parse).is_none() {
+        if self.value().peek().await?.as_deref().and_then(parse).is_none() {
             Ok(())
         } else if self.session.capabilities().supports(crate::protocol::Feature::FencedDelete) {
             self.value().delete(token).await

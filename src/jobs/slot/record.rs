@@ -124,7 +124,7 @@ impl SlotRecord {
     }
 
     async fn read_text(&self) -> Result<Option<String>, LockError> {
-        let text = Fenced::new(self.session.clone(), self.name.clone()).get().await?;
+        let text = Fenced::new(self.session.clone(), self.name.clone()).peek().await?;
         Ok(text.filter(|text| text != DELETED))
     }
 }

@@ -59,7 +59,11 @@ pub async fn assert_unresponsive_waiter_expires(
 
 pub async fn assert_fenced_value_is_refused(client: &Client, name: &str) {
     let value = client.fenced(name);
-    for result in [value.set(64, "ours").await, value.get().await.map(drop)] {
+    for result in [
+        value.set(64, "ours").await,
+        value.get(64).await.map(drop),
+        value.peek().await.map(drop),
+    ] {
         assert!(
             matches!(result, Err(LockError::Refused(_))),
             "{name}: {result:?}"

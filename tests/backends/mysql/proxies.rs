@@ -112,7 +112,7 @@ async fn no_query_looks_like_a_read() -> Result {
     guard.unlock().await?;
     client.semaphore("pool", 2).resize(3).await?;
     client.fenced("a").set(1, "new").await?;
-    assert_eq!(client.fenced("a").get().await?.as_deref(), Some("new"));
+    assert_eq!(client.fenced("a").peek().await?.as_deref(), Some("new"));
     #[cfg(feature = "cli")]
     {
         lockwright::cli_support::slot_records(&client, "*").await?;

@@ -192,7 +192,7 @@ async fn server_defaults_do_not_matter(server: &Service, admin: &mut Admin) -> R
         let fenced = client.fenced("a");
         for value in ["", "ü'\\\0😀", &"x".repeat(500_000)] {
             fenced.set(guard.token(), value).await?;
-            assert_eq!(other.fenced("a").get().await?.as_deref(), Some(value));
+            assert_eq!(other.fenced("a").peek().await?.as_deref(), Some(value));
         }
         let result = fenced.set(guard.token(), &"x".repeat(600_000)).await;
         assert!(

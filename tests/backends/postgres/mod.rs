@@ -174,6 +174,6 @@ async fn overtaken_fenced_write_is_not_a_loss() -> Result {
     value.set(1, "later").await?;
     database.execute("UPDATE lockwright.fenced SET number = 100").await?;
     value.set(1, "earlier").await?;
-    assert_eq!(value.get().await?.as_deref(), Some("later"));
+    assert_eq!(value.peek().await?.as_deref(), Some("later"));
     Ok(())
 }

@@ -90,7 +90,7 @@ async fn no_statement_reaches_the_standby() -> Result {
     client.semaphore("pool", 2).resize(3).await?;
     assert_eq!(client.semaphore("pool", 2).size().await?, 3);
     client.fenced("value").set(1, "new").await?;
-    assert_eq!(client.fenced("value").get().await?.as_deref(), Some("new"));
+    assert_eq!(client.fenced("value").peek().await?.as_deref(), Some("new"));
     #[cfg(feature = "cli")]
     {
         lockwright::cli_support::slot_records(&client, "*").await?;
@@ -140,6 +140,6 @@ async fn fenced_read_needs_no_privilege_to_write() -> Result {
         .execute("REVOKE INSERT, UPDATE, DELETE ON lockwright.fenced FROM app")
         .await?;
     let reader = database.unprivileged_client().await?;
-    assert_eq!(reader.fenced("a").get().await?.as_deref(), Some("value"));
+    assert_eq!(reader.fenced("a").peek().await?.as_deref(), Some("value"));
     Ok(())
 }

@@ -136,7 +136,7 @@ async fn locks_exclude_under_any_default_isolation_level() -> Result {
         .await?;
 
         let client = database.client().await?;
-        assert_eq!(client.fenced("0").get().await?.as_deref(), Some(level));
+        assert_eq!(client.fenced("0").peek().await?.as_deref(), Some(level));
         assert_eq!(client.inspect("*").await?, []);
         // The application shares the pooler's sessions, so their default must be unchanged.
         let rows = session(&pool).await?.query_typed("SHOW transaction_isolation", &[]).await?;

@@ -21,12 +21,14 @@ async fn oversized_value_is_refused_without_a_disconnect() -> Result {
     let client = Client::connect(server.url_at(proxy.port())).await?;
     let connections = proxy.connections();
     let value = client.fenced("a");
+    // The first write also names the floor.
+    value.set(1, "").await?;
     value.set(1, &"x".repeat(LARGEST)).await?;
     assert_refused(
         value.set(1, &"x".repeat(LARGEST + 1)).await,
         "jute_maxbuffer",
     );
-    assert_eq!(value.get().await?.map(|text| text.len()), Some(LARGEST));
+    assert_eq!(value.peek().await?.map(|text| text.len()), Some(LARGEST));
     // The only new connection is the one that probed the limit.
     assert_eq!(proxy.connections(), connections + 1);
 
@@ -51,7 +53,7 @@ async fn raised_server_limit_needs_no_url_option() -> Result {
     let value = Client::connect(server.url()).await?.fenced("a");
     value.set(1, &"x".repeat(1_500_000)).await?;
     assert_refused(value.set(1, &"x".repeat(2_000_000)).await, "jute_maxbuffer");
-    assert_eq!(value.get().await?.map(|text| text.len()), Some(1_500_000));
+    assert_eq!(value.peek().await?.map(|text| text.len()), Some(1_500_000));
     Ok(())
 }
 

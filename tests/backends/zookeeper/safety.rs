@@ -49,7 +49,7 @@ async fn leader_without_a_quorum_confirms_nothing() -> Result {
     };
     with_timeout("the quorum", acquire).await?.unlock().await?;
     signal_followers("STOP");
-    let read = reader.fenced("a").get().await;
+    let read = reader.fenced("a").peek().await;
     assert!(matches!(read, Err(LockError::Unavailable(_))), "{read:?}");
     assert!(leaders[0].is_leader());
     Ok(())

@@ -68,7 +68,7 @@ async fn acls_admit_only_their_identities() -> Result {
     let guard = writer.lock("a").await?;
     writer.fenced("a").set(1, "ours").await?;
     let reader = Client::connect(url("guest:guest", "public")).await?;
-    assert_eq!(reader.fenced("a").get().await?.as_deref(), Some("ours"));
+    assert_eq!(reader.fenced("a").peek().await?.as_deref(), Some("ours"));
     assert_refused(reader.fenced("a").set(2, "theirs").await, "ACL");
     assert_refused(reader.lock("a").await, "ACL");
     assert_refused(

@@ -117,7 +117,7 @@ impl Clients {
         let (first, second) = (self.first.fenced("stock"), self.second.fenced("stock"));
         let early = self.first.lock("stock").await?.token();
         first.set(early, "11 pairs").await?;
-        assert_eq!(second.get().await?.as_deref(), Some("11 pairs"));
+        assert_eq!(second.peek().await?.as_deref(), Some("11 pairs"));
         assert_eq!(
             second.set(early - 1, "stale").await,
             Err(second_build::LockError::Lost)
@@ -129,7 +129,7 @@ impl Clients {
             first.set(early, "stale").await,
             Err(first_build::LockError::Lost)
         );
-        assert_eq!(first.get().await?.as_deref(), Some("10 pairs"));
+        assert_eq!(first.peek().await?.as_deref(), Some("10 pairs"));
         Ok(())
     }
 

@@ -137,7 +137,7 @@ impl Clients {
         let (token, repeated) = with_timeout("both hosts", both).await?;
         assert!(token.is_some() && repeated.is_none());
         assert_eq!(second_run(day(1)).await?, None);
-        let record = self.second.fenced("report:slot").get().await?;
+        let record = self.second.fenced("report:slot").peek().await?;
         assert_eq!(record.as_deref(), Some("completed 172800001"));
 
         // A failed run leaves its slot to the other build.

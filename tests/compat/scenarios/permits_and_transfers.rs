@@ -180,10 +180,10 @@ impl Clients {
         let (first, second) = (self.first.fenced("gone"), self.second.fenced("gone"));
         second.set(10, "value").await?;
         first.delete(20).await?;
-        assert_eq!(second.get().await?, None);
+        assert_eq!(second.peek().await?, None);
         assert_eq!(second.set(19, "stale").await, Err(LockError::Lost));
         second.set(21, "").await?;
-        assert_eq!(first.get().await?.as_deref(), Some(""));
+        assert_eq!(first.peek().await?.as_deref(), Some(""));
         Ok(())
     }
 }

@@ -43,7 +43,7 @@ pub async fn run(url: &str, namespace: &str) -> Result<()> {
         );
     }
     let begun = format!("begun {}", time.duration_since(UNIX_EPOCH)?.as_millis());
-    assert_eq!(second.fenced("report:runner").get().await?, Some(begun));
+    assert_eq!(second.fenced("report:runner").peek().await?, Some(begun));
     let stopped = runner.stop();
     let _ = finish.send(Err(anyhow!("the host is being replaced")));
     with_timeout("the first runner to stop", stopped).await;

@@ -31,11 +31,11 @@ async fn new_job_waits_for_its_first_time_and_runs_once_for_each() -> Result {
     let client = fleet.client().await?;
     let millis = fleet.time_of(3).duration_since(UNIX_EPOCH)?.as_millis();
     assert_eq!(
-        client.fenced("job:slot").get().await?,
+        client.fenced("job:slot").peek().await?,
         Some(format!("completed {millis}"))
     );
     assert_eq!(
-        client.fenced("job:runner").get().await?,
+        client.fenced("job:runner").peek().await?,
         Some(format!("begun {millis}"))
     );
     assert!(client.inspect("*").await?.is_empty());
@@ -355,7 +355,7 @@ async fn value_of_the_application_is_not_overwritten() -> Result {
     let _hosts = fleet.hosts(1, short_job).await?;
     fleet.until(1, 10.0).await;
     assert_eq!(
-        (value.get().await?.as_deref(), fleet.attempted()),
+        (value.peek().await?.as_deref(), fleet.attempted()),
         (Some("web-3"), vec![])
     );
     value.delete(1).await?;

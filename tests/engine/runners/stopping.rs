@@ -39,7 +39,7 @@ async fn short_job_finishes_and_may_lock_again() -> Result {
     let hosts = fleet.hosts(3, job).await?;
     fleet.until(1, 1.0).await;
     hosts[fleet.latest_host()].runner.stop().await;
-    assert!(hosts[0].client.fenced("job:slot").get().await?.is_some());
+    assert!(hosts[0].client.fenced("job:slot").peek().await?.is_some());
     fleet.until(1, 100.0).await;
     assert_eq!((fleet.attempted(), fleet.succeeded()), (vec![1], vec![1]));
     Ok(())

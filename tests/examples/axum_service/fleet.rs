@@ -89,7 +89,7 @@ impl Fleet {
                 let is_answered = stream.try_read(&mut [0]).is_ok();
                 let locks = self.locks.inspect(NAME).await?;
                 let is_held = locks.iter().flat_map(|it| &it.holders).any(|it| !it.is_read);
-                if is_held || self.database.fenced(NAME).get().await?.as_ref() == Some(&body) {
+                if is_held || self.database.fenced(NAME).peek().await?.as_ref() == Some(&body) {
                     sleep(COMMIT_DELAY / 10).await;
                     return Ok(());
                 }
@@ -106,7 +106,7 @@ impl Fleet {
     /// Returns the price in the database, once a commit that is on its way has had time to arrive.
     async fn settled_price(&self) -> Result<u64> {
         sleep(COMMIT_DELAY).await;
-        let price = self.database.fenced(NAME).get().await?;
+        let price = self.database.fenced(NAME).peek().await?;
         Ok(price.unwrap_or_default().parse()?)
     }
 
@@ -145,7 +145,7 @@ async fn no_stale_price_with_locks_in_redis() -> Result {
 
     // Nor of this writer, so the reader can cache the old price until the writer invalidates it.
     with_timeout("a write", async {
-        while fleet.database.fenced(NAME).get().await?.as_deref() != Some("6") {
+        while fleet.database.fenced(NAME).peek().await?.as_deref() != Some("6") {
             fleet.abandon_write(6).await?;
             redis.lose_locks();
             request(fleet.readers[0].port, GET, JSON, "").await?;

@@ -18,7 +18,7 @@ async fn call_once(host: &Client, slot: u32) -> Result<bool> {
 }
 
 async fn runner_record(host: &Client) -> Result<Option<String>> {
-    Ok(host.fenced("periodic:slot").get().await?)
+    Ok(host.fenced("periodic:slot").peek().await?)
 }
 
 /// Lets a runner complete at least one more time, and returns its last record.

@@ -68,7 +68,7 @@ impl Job {
         let millis = self.time.get().context("a host")?.duration_since(UNIX_EPOCH)?.as_millis();
         let (record, mut count) = (Ok(Some(format!("completed {millis}"))), 0);
         let recorded = async {
-            while client.fenced("job:slot").get().await != record {
+            while client.fenced("job:slot").peek().await != record {
                 tokio::time::sleep(10 * MILLI).await;
             }
             wait_until_no_locks(client).await;

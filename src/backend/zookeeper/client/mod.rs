@@ -89,6 +89,26 @@ impl Client {
         self.call(OpCode::SetData, body).await.map(drop)
     }
 
+    /// Deletes one znode and writes another, in one transaction.
+    pub async fn delete_and_set_data(
+        &self,
+        old: Unchanged<'_>,
+        new: Unchanged<'_>,
+        data: &[u8],
+    ) -> Result<()> {
+        let body = step(Encoder::default(), OpCode::Delete).buffer(old.path).int(old.version);
+        let body = step(body, OpCode::SetData).buffer(new.path).buffer(data).int(new.version);
+        let mut reply = self.call(OpCode::Multi, end_of_steps(body)).await?;
+        if reply.int()? == OpCode::Delete as i32 {
+            return Ok(());
+        }
+        // Each step has failed with a code, which is 0 before the step that caused the failure.
+        let (_is_end, code, _same_code) = (reply.boolean()?, reply.int()?, reply.int()?);
+        Error::check(code)?;
+        let (_opcode, _is_end) = (reply.int()?, reply.boolean()?);
+        Error::check(reply.int()?).and(Err(Error::Malformed))
+    }
+
     pub async fn get_acl(&self, path: &str) -> Result<(Acl, Stat)> {
         let mut reply = self.call(OpCode::GetAcl, request_for(path)).await?;
         Ok((Acl::decode(&mut reply)?, reply.stat()?))
@@ -121,10 +141,8 @@ impl Client {
     /// `sync` is not enough, because a deposed leader answers it on its own. This instead commits a
     /// transaction that changes nothing, and pipelines the read behind it.
     pub async fn after_quorum<T>(&self, read: impl Future<Output = T>) -> Result<T> {
-        // Each step has a header: its opcode, whether it is the end marker, and an error code.
-        let check = Encoder::default().int(OpCode::Check as i32).boolean(false).int(-1);
-        let check = check.buffer("/").int(ANY_VERSION);
-        let transaction = check.int(-1).boolean(true).int(-1);
+        let transaction =
+            end_of_steps(step(Encoder::default(), OpCode::Check).buffer("/").int(ANY_VERSION));
         let (reply, output) = join(self.call(OpCode::Multi, transaction), read).await;
         let mut reply = reply?;
         let (_opcode, _is_end) = (reply.int()?, reply.boolean()?);
@@ -134,4 +152,20 @@ impl Client {
             Err(error) => Err(error),
         }
     }
+}
+
+/// A znode that must still have this version.
+#[derive(Clone, Copy)]
+pub struct Unchanged<'a> {
+    pub path: &'a str,
+    pub version: i32,
+}
+
+/// Adds the header of a transaction's step: its opcode, whether it is the end marker, and an error code.
+fn step(transaction: Encoder, opcode: OpCode) -> Encoder {
+    transaction.int(opcode as i32).boolean(false).int(-1)
+}
+
+fn end_of_steps(transaction: Encoder) -> Encoder {
+    transaction.int(-1).boolean(true).int(-1)
 }

@@ -176,7 +176,7 @@ async fn fenced(client: &Client) -> Result {
         Err(error) => return Err(error.into()),
         Ok(()) => return Err(SelfTestError::WrongResult("a stale token was accepted")),
     }
-    value.get().await?;
+    value.get(TOKEN).await?;
     if supports(client, Feature::FencedDelete) {
         value.delete(TOKEN).await?;
     }

@@ -129,7 +129,7 @@ async fn quorum_behaves_like_a_single_server() -> Result {
         Err(LockError::Refused(_))
     ));
     assert!(matches!(
-        one.fenced("c").get().await,
+        one.fenced("c").peek().await,
         Err(LockError::Refused(_))
     ));
     assert!(one.semaphore("c", 1).try_lock().await?.is_some());
