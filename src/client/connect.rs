@@ -39,7 +39,8 @@ use crate::protocol::{BackendError, Event, Feature, TicketInfo};
 /// * **Redlock** clients must all use the same host names and the same lease. A server votes only
 ///   once it has been up for one lease, and connecting fails until a majority can vote.
 /// * **Redisson** treats `lock`, `fair_lock` and `rw_lock` of one name as different kinds of lock,
-///   and **ZooKeeper** does so for `lock` and `rw_lock`, as the Java clients do.
+///   as its Java clients do.
+/// * **ZooKeeper** refuses an acquire whose caller holds that name as another kind of lock.
 /// * **Memory** clients share locks if their URLs have the same name. Leases follow tokio's clock,
 ///   so tests can pause time.
 ///

@@ -106,8 +106,8 @@ impl Client {
 
     /// Returns a read/write lock.
     ///
-    /// It also excludes [`lock`](Client::lock) with the same name, except on ZooKeeper and in the
-    /// Redisson format, where the two are different locks, as they are in Java.
+    /// It also excludes [`lock`](Client::lock) with the same name. The Java clients of Redisson and
+    /// Curator treat the two as different locks.
     pub fn rw_lock(&self, name: impl Into<String>) -> RwLock {
         RwLock::new(self.table.entry(name.into()))
     }

@@ -38,14 +38,13 @@ impl Lock {
     /// As for [`is_locked`](Self::is_locked), and [`LockError::Refused`] if this is not a semaphore.
     pub async fn available_permits(&self) -> Result<u32, LockError> {
         let request = self.semaphore_request("available_permits")?;
-        let capabilities = self.session().capabilities();
         let mut available = self.size().await?;
         for lock in self.held_locks(&request.lock).await? {
             if lock.permits == request.limit {
                 available = lock.holders.iter().fold(available, |available, holder| {
                     available.saturating_sub(holder.permits)
                 });
-            } else if !capabilities.supports(Feature::IndependentRwLocks) {
+            } else {
                 // The name is held as another kind of lock.
                 return Ok(0);
             }

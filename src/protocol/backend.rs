@@ -193,8 +193,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Lists the locks that have holders or waiters and match a pattern such as `order:*`.
     async fn inspect(&self, pattern: &str) -> Result<Vec<LockInfo>>;
 
-    /// Like [`inspect`](Self::inspect) for one name, which may contain `*`. There are several results
-    /// only on ZooKeeper, where each kind of lock has its own queue.
+    /// Like [`inspect`](Self::inspect) for one name, which may contain `*`.
     ///
     /// The default scans for a name with `*`, so a backend with a server overrides it.
     async fn inspect_named(&self, name: &str) -> Result<Vec<LockInfo>> {

@@ -29,8 +29,8 @@ pub enum Feature {
     Assign,
     /// Requests with a lease other than the client's.
     PerLockLeases,
-    /// A read/write lock does not exclude a plain lock with the same name.
-    IndependentRwLocks,
+    /// Another library's clients wait only for their own kind of lock, so one hold cannot stand for two kinds.
+    SeparateKinds,
     /// `Operation::Detach` and `Operation::Transfer`.
     Transfer,
     /// `Operation::PrepareResize`, `Operation::Resize` and `Operation::ReadSize`.
@@ -133,7 +133,7 @@ impl Capabilities {
                 "changing the owner of a held lock (acquire it as that owner in the outermost caller)"
             }
             Feature::PerLockLeases => "a lease per lock (connect a second client with that lease)",
-            Feature::IndependentRwLocks => "independent locks with one name (use different names)",
+            Feature::SeparateKinds => "separate kinds of lock with one name (use different names)",
             Feature::Transfer => "detach or release_permits (use Redis, PostgreSQL or MySQL)",
             Feature::Resize => "resize (drain the semaphore, then declare the new size)",
             Feature::FencedDelete => "deleting a fenced value (set an empty one)",

@@ -50,7 +50,6 @@ pub struct Resource {
 
 impl Resource {
     const WHOLE_LOCK: u32 = 0;
-    const INDEPENDENT_RW_LOCK: u32 = 1;
     const BLOCKERS: std::ops::Range<u32> = 2..1 << 24;
 
     /// Returns the lock with this name.
@@ -58,14 +57,6 @@ impl Resource {
         Self {
             name_hash: stable_hash(name),
             part: Self::WHOLE_LOCK,
-        }
-    }
-
-    /// Returns the read/write lock with this name, on a backend where that does not exclude a plain one.
-    pub fn independent_rw_lock(name: &str) -> Self {
-        Self {
-            part: Self::INDEPENDENT_RW_LOCK,
-            ..Self::lock(name)
         }
     }
 
@@ -115,7 +106,7 @@ mod tests {
         let lock = Resource::lock("a");
         assert_eq!(lock.to_string(), "lockwright:probe:af63dc4c8601ec8c000000");
         let blockers = (0..1000).map(|level| Resource::blockers("a", level));
-        for resource in blockers.chain([lock, Resource::independent_rw_lock("a")]) {
+        for resource in blockers.chain([lock]) {
             let label = resource.to_string();
             assert!(is_signal(&label) && label.len() <= MAX_LABEL_BYTES);
             assert_eq!(Resource::parse(&label), Some(resource));

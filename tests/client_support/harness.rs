@@ -88,12 +88,6 @@ impl Backend {
         }
     }
 
-    /// Whether `lock`, `rw_lock` and `semaphore` with the same name exclude each other. On
-    /// ZooKeeper they are independent locks, as in Curator.
-    pub fn lock_kinds_conflict(&self) -> bool {
-        !self.url().starts_with("zookeeper")
-    }
-
     /// Connects a client that has its own settings. On Redlock, it first reaches every server,
     /// because a late connection can reorder waiters and makes caches confirm their entries.
     pub async fn connect(&self, connect: Connect) -> anyhow::Result<Client> {

@@ -30,11 +30,7 @@ pub async fn held_lock_excludes_other_acquires(backend: &Backend) -> Result {
         other.rw_lock("a").write(),
         backend.semaphore(&other, "a", 3),
     ] {
-        assert_eq!(
-            lock.try_lock().await?.is_none(),
-            backend.lock_kinds_conflict(),
-            "{lock:?}"
-        );
+        assert!(lock.try_lock().await?.is_none(), "{lock:?}");
     }
     guard.unlock().await?;
     let next = other.lock("a").try_lock().await?.expect("the lock should be free");
@@ -42,23 +38,14 @@ pub async fn held_lock_excludes_other_acquires(backend: &Backend) -> Result {
     Ok(())
 }
 
-/// On ZooKeeper a reader can coexist with the plain lock. Handing the plain lock to a local writer
-/// would bypass that reader.
 pub async fn local_handoff_respects_lock_kind(backend: &Backend) -> Result {
     let [one, other] = backend.clients().await;
     let guard = one.lock("a").await?;
-    let reader = other.rw_lock("a").read().try_lock().await?;
-    assert_eq!(reader.is_none(), backend.lock_kinds_conflict());
-    let write = one.rw_lock("a").write();
-    let limit = if reader.is_some() {
-        SECOND
-    } else {
-        TEST_TIMEOUT
-    };
-    let mut writer = Box::pin(write.try_lock_for(limit));
+    assert!(other.rw_lock("a").read().try_lock().await?.is_none());
+    let mut writer = Box::pin(one.rw_lock("a").write().try_lock_for(TEST_TIMEOUT));
     assert!((&mut writer).now_or_never().is_none());
     guard.unlock().await?;
-    assert_eq!(writer.await?.is_some(), reader.is_none());
+    assert!(writer.await?.is_some());
     Ok(())
 }
 

@@ -145,9 +145,7 @@ pub async fn tokens_increase_across_lock_all(backend: &Backend) -> Result {
         guard.run(sleep(duration)).await.map(|()| token).map_err(anyhow::Error::from)
     }));
     let mut last = tokens.await?.into_iter().max();
-    if backend.lock_kinds_conflict() {
-        last = last.max(Some(client.rw_lock("c").read().await?.token()));
-    }
+    last = last.max(Some(client.rw_lock("c").read().await?.token()));
     assert!(Some(backend.client().await.lock("c").await?.token()) > last);
     Ok(())
 }

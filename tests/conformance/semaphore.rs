@@ -76,11 +76,7 @@ pub async fn mismatched_permit_count_is_refused(backend: &Backend) -> Result {
         assert!(matches!(lock.lock().await, Err(LockError::Refused(_))));
     }
     for lock in [other.rw_lock("a").read(), other.lock("a")] {
-        assert_eq!(
-            lock.try_lock().await?.is_none(),
-            backend.lock_kinds_conflict(),
-            "{lock:?}"
-        );
+        assert!(lock.try_lock().await?.is_none(), "{lock:?}");
     }
     permit.unlock().await?;
     other.semaphore("a", 3).await?.unlock().await?;

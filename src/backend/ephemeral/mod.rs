@@ -111,13 +111,9 @@ impl EphemeralBackend {
     async fn list(&self, selection: Selection) -> Result<Vec<LockInfo>> {
         let mut queues = BTreeMap::<_, Vec<Node>>::new();
         for node in self.with_timeout(self.coordinator.find_nodes(&selection)).await? {
-            let key = (node.lock.clone(), node.queue_id.clone());
-            queues.entry(key).or_default().push(node);
+            queues.entry(node.lock.clone()).or_default().push(node);
         }
-        Ok(queues
-            .into_iter()
-            .map(|((name, _), nodes)| queue::snapshot(name, &nodes))
-            .collect())
+        Ok(queues.into_iter().map(|(name, nodes)| queue::snapshot(name, &nodes)).collect())
     }
 }
 

@@ -16,8 +16,6 @@ pub struct Queue {
 #[derive(Clone)]
 pub struct Node {
     pub lock: String,
-    /// Tells independent queues of one lock name apart, on a service that has them.
-    pub queue_id: Option<String>,
     pub path: String,
     pub data: TicketData,
     #[cfg_attr(not(feature = "etcd"), allow(dead_code))]

@@ -140,7 +140,6 @@ impl Keys {
         };
         Some(Node {
             lock: lock.to_owned(),
-            queue_id: None,
             data,
             lease_id: Some(lease),
             time_to_live: lease_ttls.get(&lease).copied(),

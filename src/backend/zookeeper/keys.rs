@@ -10,7 +10,7 @@
 //! | `__READ__`, `__WRIT__` | `InterProcessReadWriteLock` |
 //! | `permits-` | None |
 //!
-//! Each row is an independent queue, even under the same lock name.
+//! All nodes of a lock form one queue. Curator waits only for those of its own row.
 
 use percent_encoding::{
     AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode,
@@ -89,7 +89,6 @@ impl Keys {
         names.sort_by_key(|name| (name.sequence, name.text));
         let to_node = |name: NodeName| Node {
             lock: lock.to_owned(),
-            queue_id: queue_id(name.marker).map(str::to_owned),
             path: format!("{parent}/{}", name.text),
             data: name.data,
             lease_id: None,
@@ -110,7 +109,6 @@ enum Sequence {
 struct NodeName<'a> {
     text: &'a str,
     data: TicketData,
-    marker: &'static str,
     sequence: Sequence,
 }
 
@@ -137,7 +135,6 @@ impl<'a> NodeName<'a> {
             Some(Self {
                 text,
                 data,
-                marker: candidate,
                 sequence,
             })
         })
@@ -156,16 +153,6 @@ fn marker(kind: Kind) -> &'static str {
         Kind::Read => "__READ__",
         Kind::Semaphore { .. } => "permits-",
     }
-}
-
-/// The last two characters of a marker identify its queue: only read and write markers share them.
-fn queue_id(marker: &str) -> Option<&str> {
-    marker.get(marker.len().checked_sub(2)?..)
-}
-
-/// Returns the ID of the queue that requests of this kind join.
-pub fn queue_of(kind: Kind) -> Option<&'static str> {
-    queue_id(marker(kind))
 }
 
 /// Returns whether a node's path includes the number that the server appended.

@@ -54,7 +54,7 @@ const FEATURES: &[Feature] = &[
     Feature::CountingSemaphores,
     Feature::FencedValues,
     Feature::ContentionEvents,
-    Feature::IndependentRwLocks,
+    Feature::SeparateKinds,
 ];
 
 const CAPABILITIES: Capabilities = Capabilities {

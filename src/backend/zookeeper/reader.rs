@@ -20,7 +20,6 @@ struct ReadKey {
     /// Requests are ordered only within one connection.
     connection: usize,
     lock: Arc<str>,
-    queue_id: Option<&'static str>,
 }
 
 impl Reader {
@@ -33,17 +32,14 @@ impl Reader {
 
     /// Reads a queue as the connected server sees it after all earlier requests of `client`.
     pub async fn list_queue(&self, client: &Arc<Client>, request: &Request) -> Result<Queue> {
-        let queue_id = keys::queue_of(request.kind);
         let key = ReadKey {
             connection: Arc::as_ptr(client).addr(),
             lock: request.lock.clone(),
-            queue_id,
         };
         let (client, keys, lock) = (client.clone(), self.keys.clone(), request.lock.clone());
         let read = Box::pin(async move {
             let children = client.list_children(&keys.lock(&lock)).await?;
-            let mut nodes = keys.parse_nodes(&lock, children.names);
-            nodes.retain(|node| node.queue_id.as_deref() == queue_id);
+            let nodes = keys.parse_nodes(&lock, children.names);
             Ok(Queue {
                 nodes: nodes.into(),
                 revision: children.last_change,

@@ -19,7 +19,7 @@ use crate::engine::reentry::record::{GuardId, Mode};
 use crate::engine::reentry::runner::Runner;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::{Ticket, User};
-use crate::protocol::{Feature, Kind};
+use crate::protocol::Kind;
 use crate::telemetry::DeadlockCause;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);
@@ -86,18 +86,14 @@ impl Acquire<'_> {
     }
 
     fn last_acquire(&self, entry: &LockEntry) -> Option<SuspectGuard> {
-        let is_same_lock = |held: Kind| {
-            held.is_read_write() == self.options.kind.is_read_write()
-                || !entry.supports(Feature::IndependentRwLocks)
-        };
         match entry.last_acquire()? {
             LastAcquire::Ticket(ticket) => {
-                let ticket = ticket.upgrade().filter(|it| is_same_lock(it.request.kind))?;
+                let ticket = ticket.upgrade()?;
                 let token = ticket.last_token();
                 Some(SuspectGuard::Ticket(ticket, token))
             }
             LastAcquire::Holder(holder) => {
-                let holder = holder.upgrade().filter(|it| is_same_lock(it.kind))?;
+                let holder = holder.upgrade()?;
                 let guard = holder.inspect(|record| record.newest_guard_below(None))?;
                 Some(SuspectGuard::Holder(holder, guard))
             }

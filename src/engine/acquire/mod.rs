@@ -30,7 +30,8 @@ use super::reentry::owners::OwnerSlot;
 use super::reentry::part::GuardPart;
 use super::reentry::record::{Entrant, GuardId, Mode};
 use super::reentry::view::GuardView;
-use crate::error::LockError;
+use crate::error::{LockError, quote};
+use crate::protocol::Feature;
 use table::LockEntry;
 
 /// `Ok(None)` means that the lock was still held by others at the deadline.
@@ -164,6 +165,9 @@ impl Acquire<'_> {
 
     /// Looks for the holder of the current owner, and then for that of an enclosing call.
     fn find(&self, entry: &LockEntry) -> Result<Option<Found>, LockError> {
+        if entry.supports(Feature::SeparateKinds) {
+            self.refuse_other_kind(entry)?;
+        }
         let caller = match self.enclosing(entry) {
             Some((_, false)) => return Err(LockError::Lost),
             None if self.owner.is_none() => return Ok(None),
@@ -180,6 +184,27 @@ impl Acquire<'_> {
             caller,
             owner_slot,
         }))
+    }
+
+    /// Fails if the caller holds the name as another kind of lock. A request would wait for that hold, and a
+    /// re-entry would be invisible to the other library's clients of the requested kind.
+    #[cold]
+    fn refuse_other_kind(&self, entry: &LockEntry) -> Result<(), LockError> {
+        let kind = self.options.kind;
+        let by_path = CallStack::find(&entry.name, |view, is_held| {
+            let (holder, _) = view.holder()?;
+            let is_own = is_held && Arc::ptr_eq(&holder.session, entry.session());
+            (is_own && !holder.is_same_lock(kind)).then_some(())
+        });
+        let by_owner = |owner| entry.owners().slot(owner).holds_other_kind(owner, kind);
+        if by_path.is_none() && !self.owner.as_ref().is_some_and(by_owner) {
+            return Ok(());
+        }
+        Err(LockError::Refused(format!(
+            "the caller holds {} as another kind of lock, which this backend cannot re-enter \
+             (use one kind for each name)",
+            quote(&entry.name)
+        )))
     }
 
     async fn reenter(

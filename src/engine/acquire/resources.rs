@@ -9,15 +9,13 @@ use super::strategy::Acquire;
 use super::table::LockEntry;
 use crate::engine::reentry::holder::Holder;
 use crate::engine::reentry::record::{Blockers, GuardId};
-use crate::engine::session::Session;
 use crate::protocol::signal::Resource;
-use crate::protocol::{Feature, Kind};
 
 impl Acquire<'_> {
     /// Returns what this acquire has to wait for, or `None` if it can re-enter or would fail.
     pub fn awaited_resource(&self, entry: &LockEntry) -> Option<Resource> {
         let Some(found) = self.find(entry).ok()? else {
-            return Some(whole_lock(entry.session(), &entry.name, self.options.kind));
+            return Some(Resource::lock(&entry.name));
         };
         let blockers = found.holder.inspect(|record| record.blockers_of(self.entrant(&found)))?;
         Some(blockers_in(&found.holder, blockers))
@@ -27,16 +25,8 @@ impl Acquire<'_> {
 /// Returns the lock of `guard`, and each set of blockers that it belongs to.
 pub fn held_resources(holder: &Holder, guard: GuardId) -> impl Iterator<Item = Resource> {
     let sets = holder.inspect(|record| record.blockers_including(guard));
-    iter::once(whole_lock(&holder.session, &holder.name, holder.kind))
+    iter::once(Resource::lock(&holder.name))
         .chain(sets.into_iter().map(|blockers| blockers_in(holder, blockers)))
-}
-
-fn whole_lock(session: &Session, name: &str, kind: Kind) -> Resource {
-    if kind.is_read_write() && session.capabilities().supports(Feature::IndependentRwLocks) {
-        Resource::independent_rw_lock(name)
-    } else {
-        Resource::lock(name)
-    }
 }
 
 /// An owner can have a holder in each of several clients, so the ticket is part of the identity.

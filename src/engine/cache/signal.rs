@@ -18,7 +18,7 @@ use crate::runtime::join_all;
 
 pub struct Signal {
     pub lock: Arc<str>,
-    /// The kind that the sender waits for. On ZooKeeper, it selects the queue.
+    /// The kind that the sender waits for. On ZooKeeper, 0.1.13 sees only the signals of its own kind.
     pub kind: Kind,
     /// One of those in [`protocol::signal`](crate::protocol::signal).
     pub label: Arc<str>,

@@ -116,6 +116,13 @@ impl OwnerSlot {
             .max_by_key(|(_, mode)| *mode)
     }
 
+    /// Returns whether `owner` holds the name in a holder that `kind` cannot re-enter.
+    pub fn holds_other_kind(&self, owner: &Owner, kind: Kind) -> bool {
+        let holders = self.holders.lock_unpoisoned();
+        let mut holders = holders.iter().filter_map(Weak::upgrade);
+        holders.any(|holder| !holder.is_same_lock(kind) && holder.mode_of(owner).is_some())
+    }
+
     /// Records that the owner has entered `holder`, and wakes its waiters so that they follow.
     pub fn register(&self, holder: &Arc<Holder>) {
         let mut holders = self.holders.lock_unpoisoned();

@@ -70,7 +70,6 @@ impl ProbeListing {
     /// Returns the labels of the probes that wait for the hold of `ticket`.
     pub async fn labels_behind(self, ticket: &str) -> Vec<Arc<str>> {
         let queues = self.queues.await;
-        // On ZooKeeper, each kind of lock has its own queue.
         let own = queues.iter().filter(|queue| queue.holders.iter().any(|it| it.ticket == ticket));
         let probes = own.flat_map(|queue| &queue.waiters);
         probes.filter_map(|probe| probe.label.as_deref().map(Arc::from)).collect()

@@ -66,12 +66,7 @@ async fn shares_locks_with_curator() -> Result {
             ours.try_lock().await?.is_none(),
             "{theirs} should exclude {ours:?}"
         );
-        other
-            .try_lock()
-            .await?
-            .expect("a different lock kind should be independent")
-            .unlock()
-            .await?;
+        assert!(other.try_lock().await?.is_none());
         let next = tokio::spawn(ours.lock());
         wait_for_waiters(&client, "a", 1).await;
         java.send("unlock");
@@ -198,4 +193,52 @@ fn session_outlives_the_runtime_that_opened_it_nightly() -> Result {
     replies.recv_timeout(60_000 * MILLI)?; // the new session is open
     drop(short_lived);
     runtime.block_on(async { Ok(client.lock("e").await?.unlock().await?) })
+}
+
+/// A re-entry creates no node, so Curator's readers would not wait for a write within a plain lock.
+#[tokio::test]
+#[ignore = "needs ZooKeeper"]
+async fn nesting_another_kind_of_lock_is_refused() -> Result {
+    let server = Service::zookeeper();
+    let client = Client::connect(server.url()).await?;
+    let (plain, fair, pool) = (
+        client.lock("a"),
+        client.fair_lock("a"),
+        client.semaphore("a", 2),
+    );
+    let (read, write) = (client.rw_lock("a").read(), client.rw_lock("a").write());
+    for (outer, inner) in [
+        (&plain, &write),
+        (&fair, &read),
+        (&write, &plain),
+        (&read, &plain),
+        (&plain, &pool),
+        (&pool, &write),
+    ] {
+        let nested = async || {
+            assert!(!inner.is_held_by_caller());
+            let both = lockwright::Lock::all([inner.clone(), client.lock("b")]);
+            for lock in [inner, &both] {
+                let result = with_timeout("the refusal", lock.lock()).await;
+                crate::ephemeral::security::assert_refused(result, "another kind of lock");
+            }
+            anyhow::Ok(())
+        };
+        outer.call(|_| nested()).await?;
+        // An owner has no effect on a semaphore.
+        if [outer, inner].into_iter().any(|it| std::ptr::eq(it, &pool)) {
+            continue;
+        }
+        let as_owner = async {
+            let guard = outer.lock().await?;
+            nested().await?;
+            anyhow::Ok(guard.unlock().await?)
+        };
+        lockwright::Owner::new().scope(as_owner).await?;
+    }
+    for (outer, inner) in [(&plain, &fair), (&write, &read)] {
+        outer.call(|_| inner.call(async |_| anyhow::Ok(()))).await?;
+    }
+    wait_until_no_locks(&client).await;
+    Ok(())
 }

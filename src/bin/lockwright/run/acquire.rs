@@ -56,13 +56,13 @@ pub struct LockArgs {
     /// Acquire an exclusive lock, which is the default
     ///
     /// Also spelled -e. It is refused on ZooKeeper and with Redisson, where it would not exclude
-    /// readers.
+    /// Java's readers.
     #[arg(short = 'x', long, short_alias = 'e', group = "kind")]
     pub exclusive: bool,
     /// Acquire a read lock, shared with other readers
     #[arg(short = 's', long, visible_alias = "shared", group = "kind")]
     read: bool,
-    /// Acquire a write lock. On ZooKeeper and with Redisson, only this excludes --read
+    /// Acquire a write lock. On ZooKeeper and with Redisson, only this excludes Java's readers
     #[arg(long, group = "kind")]
     write: bool,
     /// Acquire one permit of a semaphore of this size. Every client must use the same size

@@ -183,7 +183,7 @@ impl Run {
             return Err(CliError::new(exit::ERROR, message));
         }
         let has_separate_readers =
-            supports(client, Feature::IndependentRwLocks) || backend_name(client) == "Redisson";
+            supports(client, Feature::SeparateKinds) || backend_name(client) == "Redisson";
         if self.lock.exclusive && has_separate_readers {
             let message = format!(
                 "-x is ambiguous on the {} backend, where a plain lock and a read/write lock are \

@@ -112,13 +112,13 @@ impl Holder {
         (holder, guard)
     }
 
-    /// Returns whether a request of this kind, for the same name, is for the same lock.
+    /// Returns whether a request of this kind, for the same name, can re-enter this holder.
     pub fn is_same_lock(&self, requested: Kind) -> bool {
         if self.kind.is_semaphore() || requested.is_semaphore() {
             return self.kind == requested;
         }
         self.kind.is_read_write() == requested.is_read_write()
-            || !self.supports(Feature::IndependentRwLocks)
+            || !self.supports(Feature::SeparateKinds)
     }
 
     /// Returns the ticket for observing it. A request needs [`pin_ticket`](Self::pin_ticket).
