@@ -86,7 +86,7 @@ pub fn open(
         lease: options.lease,
         jute_maxbuffer: take_jute_maxbuffer(url)?,
     };
-    let acl = Acl::from_url(url)?;
+    let acl = Acl::from_url(url, settings.credentials.as_ref())?;
     // TLS options with a plaintext scheme must fail before the password is sent.
     url.reject_unused_options(URL_OPTIONS)?;
 

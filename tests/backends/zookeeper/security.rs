@@ -61,13 +61,18 @@ async fn acls_admit_only_their_identities() -> Result {
     #[cfg(feature = "cli")]
     crate::ephemeral::assert_diagnosis(&client, &["ACLs protect"]).await;
     assert_connect_is_refused(&url("", "anywhere"), "authentication failed").await;
-    assert_connect_is_refused(&url("app:sesame2", "private"), "password").await;
+    assert_connect_is_refused(&url("app:sesame2", "private?acl=creator"), "password").await;
+    let unprotected = Client::connect(url("app:sesame", "anywhere")).await.unwrap_err().to_string();
+    assert!(
+        unprotected.contains("acl=creator") && !unprotected.contains("sesame"),
+        "{unprotected}"
+    );
 
     let writer =
         Client::connect(url("app:sesame", "public?acl=creator&acl=world:anyone:r")).await?;
     let guard = writer.lock("a").await?;
     writer.fenced("a").set(1, "ours").await?;
-    let reader = Client::connect(url("guest:guest", "public")).await?;
+    let reader = Client::connect(url("guest:guest", "public?acl=open")).await?;
     assert_eq!(reader.fenced("a").peek().await?.as_deref(), Some("ours"));
     assert_refused(reader.fenced("a").set(2, "theirs").await, "ACL");
     assert_refused(reader.lock("a").await, "ACL");

@@ -2,6 +2,7 @@
 
 use super::error::Result;
 use super::wire::{Decoder, Encoder};
+use crate::backend::ephemeral::transport::Credentials;
 use crate::error::ConnectError;
 use crate::url::Url;
 
@@ -30,7 +31,10 @@ impl Acl {
     }
 
     /// Consumes one `acl` option per entry. Commas cannot separate them: X.509 names contain some.
-    pub fn from_url(url: &mut Url) -> std::result::Result<Self, ConnectError> {
+    pub fn from_url(
+        url: &mut Url,
+        credentials: Option<&Credentials>,
+    ) -> std::result::Result<Self, ConnectError> {
         let mut entries = Vec::new();
         while let Some(text) = url.take_option("acl") {
             entries.push(Entry::parse(&text).ok_or_else(|| {
@@ -38,6 +42,12 @@ impl Acl {
                     "invalid URL option `acl`: expected open, creator or an entry such as world:anyone:r",
                 )
             })?);
+        }
+        if entries.is_empty() && credentials.is_some() {
+            return Err(ConnectError::invalid(
+                "credentials alone protect no znode (add the URL option acl=creator, or acl=open to \
+                 let every client read and delete the locks)",
+            ));
         }
         Ok(if entries.is_empty() {
             Self::open()
