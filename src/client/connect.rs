@@ -397,6 +397,7 @@ fn open(
 
     let config = SessionConfig {
         client_id: settings.backend.client_id.clone(),
+        namespace: settings.custom_namespace(),
         lease: settings.backend.lease,
         unavailable_after: settings.unavailable_after,
         min_cache_window: settings.min_cache_window,

@@ -129,6 +129,12 @@ impl Settings {
         }
     }
 
+    /// Returns the namespace, unless it is the default of any backend.
+    pub fn custom_namespace(&self) -> Option<String> {
+        Some(self.backend.namespace.clone())
+            .filter(|it| !["", DEFAULT_NAMESPACE].contains(&it.as_str()))
+    }
+
     /// Chooses how requests reach the server while the client's runtime is blocked or gone.
     pub fn standby(&self, backend: &Arc<dyn Backend>) -> Option<OpenStandby> {
         if self.kind.transport().is_some() {

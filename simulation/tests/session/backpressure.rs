@@ -240,6 +240,7 @@ async fn stuck_shard_does_not_hold_up_the_other() {
     };
     let config = SessionConfig {
         client_id: "sharded".to_owned(),
+        namespace: None,
         lease: 30 * SECOND,
         unavailable_after: 10 * SECOND,
         min_cache_window: MIN_WINDOW,

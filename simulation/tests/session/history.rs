@@ -81,6 +81,7 @@ pub fn connect(nodes: &[Arc<Node>], index: usize, lease: Duration) -> Arc<LockTa
     };
     let config = SessionConfig {
         client_id,
+        namespace: None,
         lease,
         unavailable_after: 10 * SECOND,
         min_cache_window: MIN_WINDOW,

@@ -235,6 +235,7 @@ async fn run(seed: u64, bug: Option<Bug>) {
         });
         let config = SessionConfig {
             client_id: id.to_owned(),
+            namespace: None,
             lease,
             unavailable_after: 3 * SECOND,
             min_cache_window: MIN_WINDOW,
@@ -312,6 +313,7 @@ async fn write_of_many_cached_keys_waits_for_them_together() {
     let [reader, writer] = ["reader", "writer"].map(|id| {
         let config = SessionConfig {
             client_id: id.to_owned(),
+            namespace: None,
             lease: 30 * SECOND,
             unavailable_after: 3 * SECOND,
             min_cache_window: MIN_WINDOW,
@@ -350,6 +352,7 @@ fn reader_and_writer(
         });
         let config = SessionConfig {
             client_id: id.to_owned(),
+            namespace: None,
             lease: 30 * SECOND,
             unavailable_after: 20 * SECOND,
             min_cache_window: MIN_WINDOW,

@@ -40,6 +40,7 @@ fn server() -> Arc<Node> {
 fn connect(node: &Arc<Node>, id: &str) -> Lock {
     let config = SessionConfig {
         client_id: id.to_owned(),
+        namespace: None,
         lease: 30 * SECOND,
         unavailable_after: 10 * SECOND,
         min_cache_window: MIN_WINDOW,

@@ -38,6 +38,7 @@ impl Site {
         let [holder, rival] = ["holder", "rival"].map(|id| {
             let config = SessionConfig {
                 client_id: id.to_owned(),
+                namespace: None,
                 lease: 30 * SECOND,
                 unavailable_after: 10 * SECOND,
                 min_cache_window: MIN_WINDOW,

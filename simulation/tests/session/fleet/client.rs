@@ -45,6 +45,7 @@ impl Client {
         let backend = BatchingBackend::start(&connection, &client_id, fleet.listings.clone());
         let config = SessionConfig {
             client_id,
+            namespace: None,
             lease: LEASE,
             unavailable_after: UNAVAILABLE_AFTER,
             min_cache_window: fleet.min_cache_window,

@@ -30,6 +30,7 @@ impl Client {
         let (link, backend) = Link::open(primary, &client_id, route);
         let config = SessionConfig {
             client_id,
+            namespace: None,
             lease: pick(&[6, 6, 30]) * SECOND,
             unavailable_after: 10 * SECOND,
             min_cache_window: MIN_WINDOW,

@@ -129,6 +129,7 @@ impl World {
             let id = format!("c{index}");
             let config = SessionConfig {
                 client_id: id.clone(),
+                namespace: None,
                 lease: program.lease,
                 unavailable_after: UNAVAILABLE_AFTER,
                 min_cache_window: MIN_WINDOW,

@@ -84,6 +84,7 @@ fn start_session(backend: Arc<dyn Backend>) -> Arc<Session> {
     };
     let config = SessionConfig {
         client_id: "client".into(),
+        namespace: None,
         lease: LEASE,
         unavailable_after: LEASE,
         min_cache_window: MIN_WINDOW,
