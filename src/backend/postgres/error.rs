@@ -44,6 +44,14 @@ const POOLER_REFUSALS: &[&str] = &[
     "user not found",
 ];
 
+/// The codes for an object that does not exist.
+const MISSING_OBJECT_STATES: &[SqlState] = &[
+    SqlState::INVALID_SCHEMA_NAME,
+    SqlState::UNDEFINED_FUNCTION,
+    SqlState::UNDEFINED_OBJECT,
+    SqlState::UNDEFINED_TABLE,
+];
+
 pub fn classify(error: Error) -> BackendError {
     let Some(db_error) = error.as_db_error() else {
         return BackendError::transient(match error.source() {
@@ -59,6 +67,15 @@ pub fn classify(error: Error) -> BackendError {
     } else if *db_error.code() == SqlState::INSUFFICIENT_PRIVILEGE {
         BackendError::permanent(format!(
             "{} (see the GRANT statements in docs/backends/postgres.md)",
+            db_error.message()
+        ))
+    } else if MISSING_OBJECT_STATES.contains(db_error.code())
+        && db_error.message().contains("lockwright")
+    {
+        // Installing it again now would grant the locks of running holders a second time.
+        BackendError::permanent(format!(
+            "{} (the schema \"lockwright\" or a part of it was dropped: restore it, or stop every client, \
+             run DROP SCHEMA IF EXISTS lockwright CASCADE, and start them again)",
             db_error.message()
         ))
     } else {

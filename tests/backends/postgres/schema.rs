@@ -136,6 +136,42 @@ async fn foreign_tables_are_never_used_or_changed() -> Result {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn dropped_schema_or_tables_are_explained_and_not_reinstalled() -> Result {
+    let database = Database::start().await?;
+    let remedy = "DROP SCHEMA IF EXISTS lockwright CASCADE";
+    for damage in [
+        remedy,
+        "DROP TABLE lockwright.ticket, lockwright.fenced CASCADE",
+    ] {
+        let client = database.client().await?;
+        client.lock("a").await?.unlock().await?;
+        database.execute(damage).await?;
+        let errors = [
+            client.lock("a").await.unwrap_err(),
+            client.inspect("*").await.unwrap_err(),
+            client.fenced("a").set(1, "").await.unwrap_err(),
+        ];
+        let mut errors = Vec::from(errors.map(|error| error.to_string()));
+        if damage != remedy {
+            errors.push(database.client().await.unwrap_err().to_string());
+        }
+        for error in errors {
+            assert!(
+                error.contains("was dropped") && error.contains(remedy),
+                "{error}"
+            );
+        }
+        let is_absent = "SELECT to_regclass('lockwright.ticket') IS NULL";
+        assert!(database.value::<bool>(is_absent).await?);
+
+        client.close().await;
+        database.execute(remedy).await?;
+    }
+    Ok(database.client().await?.lock("a").await?.unlock().await?)
+}
+
 /// `ON ALL FUNCTIONS`, which is enough for version 1, does not cover procedures.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
