@@ -6,7 +6,7 @@ use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 
 use super::Ticket;
-use super::state::{TicketState, User};
+use super::state::{Lease, TicketState, User};
 use crate::error::LossReason;
 use crate::protocol::{Claim, Request};
 use crate::sync::MutexExt;
@@ -183,7 +183,7 @@ impl Ticket {
         self.state.lock_unpoisoned().lease().is_some_and(|lease| self.ends_early(lease))
     }
 
-    fn ends_early(&self, lease: &super::state::Lease) -> bool {
+    fn ends_early(&self, lease: &Lease) -> bool {
         lease.expires_at - lease.acquired_at < self.request.lease * 2 / 3
     }
 
