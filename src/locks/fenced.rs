@@ -27,7 +27,7 @@ use crate::protocol::{Feature, FencedRead, FencedWrite};
 /// let stale_token = lock.lock().await?.token();
 ///
 /// let guard = lock.lock().await?;
-/// let pairs = stock.get(guard.token()).await?.map_or(Ok(12), |text| text.parse())?;
+/// let pairs: u32 = stock.get(guard.token()).await?.map_or(Ok(12), |text| text.parse())?;
 /// assert_eq!(stock.set(stale_token, "5").await, Err(lockwright::LockError::Lost));
 /// stock.set(guard.token(), &(pairs - 1).to_string()).await?;
 /// assert_eq!(stock.peek().await?.as_deref(), Some("11"));
