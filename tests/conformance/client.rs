@@ -79,7 +79,7 @@ pub async fn invalid_input_is_refused(backend: &Backend) -> Result {
         );
     }
     assert!(matches!(
-        client.fenced("").get().await,
+        client.fenced("").peek().await,
         Err(LockError::Refused(_))
     ));
     let unusual_names = [
@@ -182,6 +182,7 @@ pub async fn provider_supplies_the_user_and_the_password(backend: &Backend) -> R
     let credentials = lockwright::Credentials::new(password).user(user);
     let url = match scheme {
         "memory" => url.clone(),
+        "zookeeper" => format!("{scheme}://nobody:wrong@{address}?acl=creator"),
         _ => format!("{scheme}://nobody:wrong@{address}"),
     };
     let provider = move || std::future::ready(anyhow::Ok(credentials.clone()));

@@ -150,6 +150,7 @@ macro_rules! direct_cases {
             blocked_workers: [
                 one_blocked_worker_affects_no_other_task,
                 blocked_runtime_keeps_locks_only_for_blocking_work,
+                blocked_runtime_gets_one_full_lease_after_a_handoff,
                 max_hold_ends_a_job_that_blocks_its_worker,
             ],
             keep_for: [
@@ -258,6 +259,8 @@ macro_rules! direct_cases {
             ],
             fenced: [
                 stale_token_is_rejected: FencedValues,
+                get_rejects_earlier_tokens_from_then_on: FencedValues,
+                racing_holders_lose_no_update: FencedValues,
                 deleted_value_still_rejects_stale_tokens: FencedDelete,
             ],
         }

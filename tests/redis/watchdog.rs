@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::thread;
 
 use client_support::clients::{wait_for_waiters, wait_until_no_locks};
-use lockwright::{Client, Guard, block_on};
+use lockwright::{Client, Guard, LossReason, block_on};
 use support::server::Server;
-use support::time::eventually;
+use support::time::{eventually, with_timeout};
 use tokio::time::sleep;
 
 use crate::harness::{command, connect};
@@ -26,6 +26,35 @@ async fn outage_after_a_handoff_does_not_lose_the_lock() -> Result {
     eventually("the full lease", || guard.remaining() > 500 * SECOND).await;
     command(&server, "CLIENT PAUSE 5000 ALL");
     Ok(guard.run(sleep(6 * SECOND)).await?)
+}
+
+/// The background task owns the second connection, so that closes only when the task has ended.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn standby_ends_once_it_has_extended_a_handoff() -> Result {
+    let server = Server::start();
+    let holder = connect(server.url()).await;
+    let waiter = Client::connect(server.url()).lease(600 * SECOND).await?;
+    let first = holder.lock("a").await?;
+    let release = async {
+        wait_for_waiters(&holder, "a", 1).await;
+        tokio::spawn(first.unlock());
+    };
+    let (guard, ()) = tokio::join!(waiter.lock("a").lock(), release);
+    let (guard, connections) = (guard?, server.clients().len());
+    // This blocks the clients' runtime.
+    block_in_another_runtime(async {
+        eventually("the full lease", || guard.remaining() > 500 * SECOND).await;
+        eventually("the standby to end", || {
+            server.clients().len() <= connections
+        })
+        .await;
+    });
+    Ok(guard.unlock().await?)
+}
+
+fn block_in_another_runtime(future: impl Future<Output = ()> + Send) {
+    thread::scope(|scope| drop(scope.spawn(|| block_on(future))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
@@ -83,5 +112,35 @@ fn guards_in_a_thread_local_are_released_at_thread_exit() -> Result {
         thread::spawn(acquire).join().unwrap();
         block_on(wait_until_no_locks(&client));
     }
+    Ok(())
+}
+
+/// The lock's keys go back to a time at which the holder was a waiter, as after a lagging replica's promotion.
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn forgotten_hold_leaves_the_queue_while_its_guard_exists() -> Result {
+    let server = Server::start();
+    let holder = Client::connect(server.url()).lease(600 * SECOND).await?;
+    let waiter = Client::connect(server.url()).lease(6 * SECOND).await?;
+    let first = holder.lock("a").await?;
+    let next = tokio::spawn(waiter.lock("a").lock());
+    wait_for_waiters(&holder, "a", 1).await;
+    let keys = ["lockwright:{a}", "lockwright:{a}:queue"];
+    for key in keys {
+        command(&server, &format!("COPY {key} saved:{key}"));
+    }
+    first.unlock().await?;
+    let guard = next.await??;
+
+    // The queue comes first, because a renewal between the two commands must still succeed.
+    for key in keys.iter().rev() {
+        command(&server, &format!("RENAME saved:{key} {key}"));
+    }
+    with_timeout("the loss", guard.lost()).await;
+    assert_eq!(guard.loss_reason(), Some(LossReason::Forgotten));
+    eventually("the queue to be empty", || {
+        command(&server, "LLEN lockwright:{a}:queue").int() == 0
+    })
+    .await;
     Ok(())
 }
