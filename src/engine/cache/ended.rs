@@ -45,7 +45,7 @@ impl EndedEntries {
         Role::Generation(CacheHold { volume, observer }, SharedDeadline::new(now))
     }
 
-    pub(super) fn add_generation(&self) {
+    fn add_generation(&self) {
         self.add(|ended| ended.has_generation = true);
     }
 

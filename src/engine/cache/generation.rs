@@ -5,15 +5,13 @@
 //! No lookup waits for the hold: while it cannot be had, values are loaded but not cached. Nor does
 //! it wait for a load, so clearing a cache cancels nothing.
 //!
-//! An ACL that lists lock names may deny this one. Caching then goes on without it, and the cache asks
-//! again after each volume lease. Once the lock is allowed, the cache drops what it has, because it
-//! may have missed a clearing.
+//! An ACL that lists lock names may deny this one, and nothing is cached then.
 
 use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::ended::EndedEntries;
 use super::read::CachedRead;
@@ -26,7 +24,6 @@ use crate::engine::session::window::Priority;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::{Cause, Kind, TicketTags, generation};
 use crate::sync::MutexExt;
-use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use crate::telemetry;
 
 /// The time from one clearing of a cache to the next.
@@ -39,8 +36,6 @@ pub enum Generation {
         /// Unique within the client. A hold inherits it from one that has lapsed but was never removed.
         id: u64,
     },
-    /// The time for which an ACL denies the lock.
-    Denied { has_ended: Arc<AtomicBool> },
 }
 
 /// One cache's holds on itself: one for each shard and length of lease.
@@ -58,8 +53,7 @@ struct Slot {
     /// One that has lapsed stays until it is replaced, so that its successor can continue its generation.
     hold: Option<CachedRead>,
     generation_id: u64,
-    /// The flag of the [`Generation::Denied`] that is in progress.
-    denial: Option<Arc<AtomicBool>>,
+    has_logged_denial: bool,
     refresh: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
@@ -84,7 +78,6 @@ impl Generation {
         match self {
             Self::Endless => false,
             Self::Held { ticket, .. } => ticket.is_ended(),
-            Self::Denied { has_ended } => has_ended.load(SeqCst),
         }
     }
 
@@ -98,9 +91,6 @@ impl Generation {
         match (self, other) {
             (Self::Endless, Self::Endless) => true,
             (Self::Held { id, .. }, Self::Held { id: other, .. }) => id == other,
-            (Self::Denied { has_ended }, Self::Denied { has_ended: other }) => {
-                Arc::ptr_eq(has_ended, other)
-            }
             _ => false,
         }
     }
@@ -166,7 +156,7 @@ impl Generations {
                 lease,
                 hold: None,
                 generation_id: 0,
-                denial: None,
+                has_logged_denial: false,
                 refresh: None,
             });
             slots.len() - 1
@@ -183,9 +173,6 @@ impl Slot {
     }
 
     fn valid(&self) -> Option<Generation> {
-        if let Some(has_ended) = self.denial.clone() {
-            return Some(Generation::Denied { has_ended });
-        }
         let is_valid = self.hold.as_ref()?.ticket.validity() == Validity::Valid;
         self.generation().filter(|_| is_valid)
     }
@@ -261,11 +248,13 @@ impl Refresh {
         let slot = &mut slots[self.index];
         slot.refresh = None;
         match result {
-            Refreshed::Failed => {}
-            Refreshed::Denied => self.begin_denial(slot),
-            Refreshed::Confirmed | Refreshed::Busy => self.end_denial(slot),
+            Refreshed::Denied if !slot.has_logged_denial => {
+                slot.has_logged_denial = true;
+                telemetry::cache_cannot_be_cleared(&self.lock);
+            }
+            Refreshed::Failed | Refreshed::Denied | Refreshed::Confirmed | Refreshed::Busy => {}
             Refreshed::Acquired(hold) => {
-                self.end_denial(slot);
+                slot.has_logged_denial = false;
                 if !is_continued {
                     slot.generation_id = hold.ticket.sequence;
                 }
@@ -317,35 +306,6 @@ impl Refresh {
             Ok(hold) => hold.and_then(CachedRead::new).map_or(Refreshed::Busy, Refreshed::Acquired),
             Err(error) if *error.cause() == Cause::Denied => Refreshed::Denied,
             Err(_) => Refreshed::Failed,
-        }
-    }
-
-    fn begin_denial(&self, slot: &mut Slot) {
-        if slot.denial.is_some() {
-            return;
-        }
-        telemetry::cache_cannot_be_cleared(&self.lock);
-        let has_ended = slot.denial.insert(Arc::default()).clone();
-        let (session, owner) = (Arc::downgrade(&self.session), self.owner.clone());
-        let (index, lease) = (self.index, self.lease);
-        let refresh = move || {
-            let (session, owner) = session.upgrade().zip(owner.upgrade())?;
-            Some(owner.slots.lock_unpoisoned()[index].refresh(&owner, &session, index))
-        };
-        // No miss would ask again while the cache only has hits.
-        self.session.tasks.spawn(async move {
-            while !has_ended.load(SeqCst) {
-                sleep(lease.usual).await;
-                refresh()?.await;
-            }
-            Some(())
-        });
-    }
-
-    fn end_denial(&self, slot: &mut Slot) {
-        if let Some(has_ended) = slot.denial.take() {
-            has_ended.store(true, SeqCst);
-            self.ended.add_generation();
         }
     }
 }

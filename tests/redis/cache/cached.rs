@@ -213,20 +213,21 @@ async fn failed_shard_affects_only_its_own_keys() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn cache_can_be_cleared_once_the_acl_allows_it() -> Result {
-    let server = Server::start();
+async fn cache_stores_values_only_once_the_acl_lets_it_be_cleared() -> Result {
+    let (server, _logs) = (Server::start(), logs::collect());
     let rules =
         "+@all allchannels ~lockwright:{c:* ~lockwright:{app-* ~lockwright:{lockwright:epoch:*";
     command(&server, &format!("ACL SETUSER app on >secret {rules}"));
     let url = server.url().replace("://", "://app:secret@");
     let cache = Client::connect(url).name("app").await?.cache("c", 10).lease(3 * SECOND);
     let get = async |value| cache.get("a", async { anyhow::Ok(value) }).await.map(|it| *it);
-    get(1).await?;
+    get(0).await?;
+    assert_eq!((get(1).await?, cache.entry_count()), (1, 0));
+    let is_warning = |line: &&String| line.contains("the cache stores nothing");
+    assert_eq!(logs::thread_lines().iter().filter(is_warning).count(), 1);
 
-    // It has only hits, and may have missed a clearing.
     command(&server, "ACL SETUSER app ~lockwright:{lockwright:*");
-    eventually("the value to be dropped", || cache.entry_count() == 0).await;
-    assert_eq!(get(2).await?, 2);
+    assert_eq!((get(2).await?, cache.entry_count()), (2, 1));
     cache.clear_everywhere().await?;
     assert_eq!(get(3).await?, 3);
     Ok(())

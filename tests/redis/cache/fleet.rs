@@ -93,7 +93,7 @@ async fn write_on_a_former_primary_is_repeated_on_the_new_one() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn acl_for_the_keys_alone_still_allows_caching() -> Result {
+async fn acl_for_the_keys_alone_allows_only_loads() -> Result {
     let server = Server::start();
     let keys = "~lockwright:{c:* ~lockwright:{app-* ~lockwright:{lockwright:epoch:*";
     command(
@@ -103,7 +103,7 @@ async fn acl_for_the_keys_alone_still_allows_caching() -> Result {
     let url = server.url().replace("://", "://app:secret@");
     let cache = Client::connect(url).name("app").await?.cache("c", 10);
     assert_eq!(page(&cache, 5).await?, [5]);
-    assert!(page(&cache, 5).await?.is_empty());
+    assert_eq!(page(&cache, 5).await?, [5]);
     assert!(matches!(
         cache.clear_everywhere().await,
         Err(LockError::Refused(_))
