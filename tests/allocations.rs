@@ -230,7 +230,7 @@ fn cache_hit_with_idle_expiry() {
 #[test]
 fn cache_miss() {
     let count = allocations_in_memory(async |_, cache| {
-        cache.invalidate("a");
+        cache.invalidate_locally("a");
         look_up(cache).await;
     });
     assert!(count <= 34, "{count} allocations");

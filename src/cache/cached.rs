@@ -102,6 +102,7 @@ impl<T> Cached<T> {
     ///
     /// `call_to_completion` can return [`LockError::Interrupted`] although the change is committed, so
     /// check the data before repeating it.
+    #[doc(alias = "invalidate")]
     pub fn write(&self) -> Lock {
         self.options.apply(Lock::new(Kind::Write, [self.core.locks.entry(KEY)]))
     }
@@ -196,7 +197,7 @@ impl<T> Cached<T> {
     /// running load is not cached.
     ///
     /// To reach every process, change the data under [`write`](Self::write).
-    pub fn invalidate(&self) {
+    pub fn invalidate_locally(&self) {
         self.core.invalidate(KEY);
     }
 

@@ -237,8 +237,8 @@ impl<K: Display, T> KeyedCache<K, T> {
     ///
     /// To reach every process, change the data under [`write`](Self::write), or call
     /// [`invalidate_everywhere`](Self::invalidate_everywhere) after the change.
-    pub fn invalidate(&self, key: &K) {
-        self.cache.invalidate(self.text(key).as_str());
+    pub fn invalidate_locally(&self, key: &K) {
+        self.cache.invalidate_locally(self.text(key).as_str());
     }
 
     #[inline]
@@ -259,8 +259,8 @@ impl<K, T> KeyedCache<K, T> {
     /// running loads are not cached.
     ///
     /// To reach other processes, use [`clear_everywhere`](Self::clear_everywhere).
-    pub fn clear(&self) {
-        self.cache.clear();
+    pub fn clear_locally(&self) {
+        self.cache.clear_locally();
     }
 
     /// Clears every cache with this name, in every process. Call it after committing a change that
@@ -273,7 +273,7 @@ impl<K, T> KeyedCache<K, T> {
     ///
     /// Returns any error of [`Lock::lock`], or [`LockError::TimedOut`] after two minutes, or two
     /// leases if that is longer. Some caches may then still have their values, so call it again.
-    #[doc(alias = "invalidate_all")]
+    #[doc(alias = "clear", alias = "invalidate_all")]
     pub async fn clear_everywhere(&self) -> Result<(), LockError> {
         self.cache.clear_everywhere().await
     }

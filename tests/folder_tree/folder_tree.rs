@@ -175,7 +175,7 @@ where
 {
     let fleet = Fleet::start().await?;
     let write = fleet.block(BLOCK_COMMIT, write).await?;
-    fleet.reader.paths.clear(); // so that it loads the old paths during the commit
+    fleet.reader.paths.clear_locally(); // so that it loads the old paths during the commit
     fleet.look_up_and_unblock(write.blocker).await?;
     with_timeout("the write", write.caller).await??;
     assert_eq!(fleet.stored_path(DEEPEST).await?, NEW_PATH);

@@ -37,15 +37,15 @@ async fn shared_loads(a: &Client, b: &Client) -> TestResult {
         write.call_to_completion(|held| ready(TestResult::Ok(held.token_of("items:pen"))));
     assert!(written.await?.is_some());
     assert_eq!(*get(3).await?, 3);
-    cache.invalidate("pen");
+    cache.invalidate_locally("pen");
     assert_eq!(*get(4).await?, 4);
-    cache.clear();
+    cache.clear_locally();
     assert_eq!(cache.entry_count(), 0);
 
     let single = a.rw_lock("single").cached();
     let get = |value: u8| single.get_with(move || ready(Ok::<_, String>(value)));
     assert_eq!((*get(1).await?, *get(2).await?), (1, 1));
-    single.invalidate();
+    single.invalidate_locally();
     assert_eq!(*get(3).await?, 3);
     Ok(())
 }

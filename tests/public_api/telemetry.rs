@@ -108,7 +108,7 @@ async fn refresh(backend: &str) -> TestResult {
     cache.get_with("failed", || ready(Err(LockError::Lost))).await?;
     cache.get_with("loaded", || load(2)).await?;
     cache.get_with("skipped", || load(2)).await?;
-    cache.invalidate("skipped");
+    cache.invalidate_locally("skipped");
     sleep(SHORT).await;
     Ok(())
 }

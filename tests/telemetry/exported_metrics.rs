@@ -90,7 +90,7 @@ async fn cache_counts_lookups_and_invalidations_but_no_lost_lock() -> Result {
     }
     cache.write("written").await?.unlock().await?;
     client.force_release(&client.inspect("c:revoked").await?[0]).await?;
-    cache.invalidate("removed");
+    cache.invalidate_locally("removed");
     get("old").await?;
     tokio::time::sleep(61 * SECOND).await;
     get("old").await?;

@@ -63,7 +63,7 @@ async fn failed_renewal_names_the_cache_instead_of_its_internal_locks() -> Resul
         let client = Client::connect("memory://").await?;
         let prices = client.cache("eu:prices", 8).lease(lease * SECOND);
         prices.get("pen", async { anyhow::Ok(1) }).await?;
-        prices.invalidate("pen");
+        prices.invalidate_locally("pen");
         client.faults()?.start_outage();
         sleep(lease * SECOND).await;
 

@@ -90,7 +90,7 @@ async fn page_reads_through_after_one_limit_for_all_its_keys() {
 #[tokio::test(start_paused = true)]
 async fn writers_do_not_wait_for_the_releases_of_other_keys() {
     let (fleet, client) = full_cache_on_a_slow_server().await;
-    client.cache.clear();
+    client.cache.clear_locally();
     assert!(promptly(client.cache.write(LAST_KEY).try_lock()).await.is_some());
     promptly(fleet.client().write(ENTRIES - 2)).await;
 }
@@ -98,7 +98,7 @@ async fn writers_do_not_wait_for_the_releases_of_other_keys() {
 #[tokio::test(start_paused = true)]
 async fn refill_does_not_share_the_server_with_releases() {
     let (fleet, client) = full_cache_on_a_slow_server().await;
-    client.cache.clear();
+    client.cache.clear_locally();
     fleet.server.take_usage();
     client.page(0..ENTRIES).await.unwrap();
     let requests = fleet.server.take_usage().requests;
@@ -110,7 +110,7 @@ async fn releases_of_a_fleet_leave_the_server_responsive_and_end() {
     let fleet = Fleet::new(NEAR);
     let clients = fleet.warm_clients(50, 40).await;
     fleet.server.set_speed(SLOW);
-    clients.iter().for_each(|client| client.cache.clear());
+    clients.iter().for_each(|client| client.cache.clear_locally());
     let lock = clients[0].lock(Kind::Fair, "jobs");
     let jobs = try_join_all((0..40).map(|_| lock.call(|_| work(10 * MILLI))));
     timeout(6 * SECOND, jobs)
@@ -137,7 +137,7 @@ async fn evicted_holds_do_not_pile_up_under_overload() {
 #[tokio::test(start_paused = true)]
 async fn close_sends_the_pending_releases_despite_an_outage() {
     let (fleet, client) = full_cache_on_a_slow_server().await;
-    client.cache.clear();
+    client.cache.clear_locally();
     tokio::join!(biased; client.close(), fleet.reconnect(2500 * MILLI));
     let observer = backend(&fleet.client());
     for key in 0..ENTRIES {

@@ -74,7 +74,8 @@ async fn crashed_reader_blocks_a_writer_for_one_lease(url: &str, namespace: &str
     // A stall of the machine can end so short a volume lease, and the entry with it.
     with_timeout("a covered entry", async {
         while !is_covered(&writer, "users:ann").await? {
-            cache.invalidate("ann");
+            // Unlike a local invalidation, this has the same name in both builds.
+            cache.invalidate_everywhere("ann").await?;
             cache.get("ann", load(1)).await?;
         }
         anyhow::Ok(())

@@ -75,7 +75,7 @@ async fn loads_nest_and_a_cycle_is_an_error() -> Result {
         chain(cache.clone(), 300, |key| key.checked_sub(1)).await?,
         300
     );
-    cache.clear();
+    cache.clear_locally();
 
     let cycle = |key| chain(cache.clone(), key, |key| Some((key + 1) % 3));
     let as_owner = Owner::new().scope(cycle(0)).await;

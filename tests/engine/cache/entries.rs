@@ -57,7 +57,8 @@ async fn invalidated_value_is_freed() -> Result {
 #[tokio::test(start_paused = true)]
 async fn invalidate_and_clear_also_discard_a_running_load() -> Result {
     let ((cache, client, _), loads) = (setup(8).await, Counter::default());
-    let removals: [fn(&Cache<u32>); 2] = [|cache| cache.invalidate("a"), Cache::clear];
+    let removals: [fn(&Cache<u32>); 2] =
+        [|cache| cache.invalidate_locally("a"), Cache::clear_locally];
     get_or(&cache, "b", 1).await;
     for (remove, count) in removals.into_iter().zip([1, 0]) {
         let (loaded, ()) = tokio::join!(
@@ -136,7 +137,7 @@ async fn entries_removed_during_an_outage_are_released_afterwards() -> Result {
         get_or(&cache, &key.to_string(), 1).await;
     }
     client.faults()?.start_outage();
-    cache.clear();
+    cache.clear_locally();
     sleep(5 * SECOND).await;
     client.faults()?.end_outage();
     sleep(SECOND).await;

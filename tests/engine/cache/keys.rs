@@ -30,9 +30,9 @@ async fn page_loads_and_returns_typed_keys() -> Result {
         cache.clone().max_age(Duration::ZERO).get_if_cached(&Id(1, 1)),
         None
     );
-    cache.invalidate(&Id(1, 1));
+    cache.invalidate_locally(&Id(1, 1));
     assert_eq!(cache.entry_count(), 1);
-    cache.clear();
+    cache.clear_locally();
     assert_eq!(untyped.entry_count(), 0);
     Ok(())
 }

@@ -117,7 +117,7 @@ async fn refreshes_are_counted() {
     hit(&cache, "0", &Counter::default(), failure);
     get_or(&cache, "1", 2).await;
     get_or(&cache, "2", 2).await;
-    cache.invalidate("2");
+    cache.invalidate_locally("2");
     sleep(SECOND).await;
     let text = recorder.handle().render();
     for outcome in ["loaded", "failed", "skipped"] {
@@ -218,8 +218,8 @@ async fn removal_or_later_load_prevails_over_a_refresh() -> Result {
         get(&cache, "0", 2, 10 * SECOND).await?;
         sleep(SECOND).await;
         match case {
-            0 => cache.invalidate("0"),
-            1 => cache.clear(),
+            0 => cache.invalidate_locally("0"),
+            1 => cache.clear_locally(),
             2 => other.cache::<u32>("c", 1).clear_everywhere().await?,
             _ => assert_eq!(
                 timed(get_or(&cache.clone().max_age(SECOND), "0", 3)).await,

@@ -165,12 +165,12 @@ async fn start_in_memory() -> Result<Fleet<Stock>> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn invalidate_and_clear_reach_only_one_host() -> Result<()> {
+async fn local_invalidations_reach_only_one_host() -> Result<()> {
     let fleet = start_in_memory().await?;
     let cache = &fleet.victim.shop.counts;
     fleet.servers.database.batch_execute("UPDATE stock SET count = 120").await?;
-    cache.invalidate(&key());
-    cache.clear();
+    cache.invalidate_locally(&key());
+    cache.clear_locally();
     assert_eq!(counts(&fleet).await?, [120, 100]);
     cache.invalidate_everywhere(&key()).await?;
     assert_eq!(counts(&fleet).await?, [120, 120]);

@@ -31,8 +31,8 @@ fn _functions() {
     let _: [Modifier<Cache<Bare>>; 2] = [Cache::max_age, Cache::read_through_after];
     let _: fn(&Cache<Bare>, Vec<String>) -> Lock = Cache::write_all;
     let _: fn(&Cache<Bare>, [&'static str; 2]) -> Lock = Cache::write_all;
-    let _: fn(&Cache<Bare>, &str) = Cache::invalidate;
-    let _: fn(&Cache<Bare>) = Cache::clear;
+    let _: fn(&Cache<Bare>, &str) = Cache::invalidate_locally;
+    let _: fn(&Cache<Bare>) = Cache::clear_locally;
     let _: fn(&Cache<Bare>) -> usize = Cache::entry_count;
     let _: fn(&Cache<Bare>, &str) -> Option<Arc<Bare>> = Cache::get_if_cached;
     let _: fn(Cache<Bare>) -> Keyed = Cache::keyed::<Key>;
@@ -43,14 +43,14 @@ fn _functions() {
     let _: fn(&RwLock) -> Cached<Bare> = RwLock::cached::<Bare>;
     let _: fn(Cached<Bare>, Duration) -> Cached<Bare> = Cached::lease;
     let _: [Modifier<Cached<Bare>>; 2] = [Cached::max_age, Cached::read_through_after];
-    let _: fn(&Cached<Bare>) = Cached::invalidate;
+    let _: fn(&Cached<Bare>) = Cached::invalidate_locally;
     let _: fn(Cached<Bare>, Duration) -> Cached<Bare> = Cached::refresh_after;
 
     let _: fn(&Keyed, &Key) -> Option<Arc<Bare>> = Keyed::get_if_cached;
     let _: fn(&Keyed, &Key) -> Lock = Keyed::write;
     let _: fn(&Keyed, Vec<Key>) -> Lock = Keyed::write_all;
     let _: fn(&Keyed, &'static [Key]) -> Lock = Keyed::write_all;
-    let _: fn(&Keyed, &Key) = Keyed::invalidate;
+    let _: fn(&Keyed, &Key) = Keyed::invalidate_locally;
 }
 
 /// `max_idle` needs no bound on the key.
@@ -71,7 +71,7 @@ fn _without_a_key<K>(cache: &KeyedCache<K, Bare>) {
         Any::read_through_after,
     ];
     let _: fn(Any<K>, u64, Weigher) -> Any<K> = Any::max_weight;
-    let _: fn(&Any<K>) = Any::clear;
+    let _: fn(&Any<K>) = Any::clear_locally;
     let _: fn(&Any<K>) -> usize = Any::entry_count;
     let _: fn(&Any<K>) -> u64 = Any::weighted_size;
     yields::<Result<(), LockError>>(cache.clear_everywhere());

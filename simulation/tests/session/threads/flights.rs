@@ -45,7 +45,8 @@ fn caller_that_joins_shares_the_load_or_its_entry() {
 
 #[test]
 fn value_does_not_survive_a_local_invalidation() {
-    let removals: [fn(&Cache<u64>); 2] = [|cache| cache.invalidate(KEY), Cache::clear];
+    let removals: [fn(&Cache<u64>); 2] =
+        [|cache| cache.invalidate_locally(KEY), Cache::clear_locally];
     for remove in removals {
         explore(1, |race| {
             let cache = &Fleet::new(NEAR).client().cache;

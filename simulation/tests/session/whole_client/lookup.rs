@@ -196,7 +196,7 @@ impl Caller {
 
     pub fn invalidate(&self, name: &str) {
         let caches = self.process().caches.lock().unwrap();
-        caches.keyed.invalidate(key_of(name));
+        caches.keyed.invalidate_locally(key_of(name));
     }
 }
 
