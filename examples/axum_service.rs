@@ -43,8 +43,6 @@ const WRITE_LIMIT: Duration = Duration::from_secs(8);
 /// Redlock, etcd and ZooKeeper have no lease per lock, so there, shorten the client's instead.
 const WRITE_LEASE: Duration = Duration::from_secs(6);
 
-/// Limits how long a price is stale if a connection breaks while the database applies a write.
-const MAX_AGE: Duration = Duration::from_secs(300);
 
 #[derive(Clone)]
 struct App {
@@ -58,7 +56,7 @@ impl App {
         Self {
             client: client.clone(),
             database: client.clone(),
-            prices: client.cache("prices", 10_000).max_age(MAX_AGE).max_idle(MAX_AGE),
+            prices: client.cache("prices", 10_000),
         }
     }
 

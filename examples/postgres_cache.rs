@@ -42,8 +42,7 @@ pub struct Shop {
 impl Shop {
     /// Creates the cache, which clones share.
     pub fn new(client: &Client, pool: PgPool) -> Self {
-        let age = Duration::from_secs(300); // in case a write is missed
-        let prices = client.cache("prices", 10_000).max_age(age).max_idle(age).keyed();
+        let prices = client.cache("prices", 10_000).keyed();
         Self { prices, pool }
     }
 

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use lockwright::Client;
@@ -11,8 +10,6 @@ use lockwright::Client;
 mod support;
 
 const CAPACITY: usize = 10_000;
-/// Limits how long a price is stale if a connection breaks during a `COMMIT`.
-const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// A key's text names its lock, so each item needs a text of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -57,7 +54,7 @@ async fn main() -> Result<()> {
     // Each process creates its cache once, and keeps it in the application state.
     let create = |client: &Client| {
         let cache = client.cache::<u32>("prices", CAPACITY);
-        cache.max_age(MAX_AGE).max_idle(MAX_AGE).keyed::<Item>()
+        cache.keyed::<Item>()
     };
     let (shop_prices, admin_prices) = (create(&shop), create(&admin));
 

@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use lockwright::{Client, Lock};
@@ -61,8 +60,7 @@ async fn read_write(one: &Client, other: &Client) -> Result<()> {
 
 async fn cache(reader: &Client, writer: &Client) -> Result<()> {
     let (database, queries) = (Arc::new(AtomicU32::new(80)), AtomicU32::new(0));
-    let age = Duration::from_secs(300);
-    let prices = reader.cache("prices", 1000).max_age(age).max_idle(age);
+    let prices = reader.cache("prices", 1000);
     let read_price = async || {
         let query = async {
             queries.fetch_add(1, SeqCst);

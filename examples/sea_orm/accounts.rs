@@ -60,8 +60,7 @@ pub struct Accounts {
 impl Accounts {
     /// Call this once in each process, with `Client::connect(url).await?`, and clone the result.
     pub fn new(client: &Client, db: DatabaseConnection) -> Self {
-        let age = Duration::from_secs(300); // in case a write is missed
-        let balances = client.cache("balance", 10_000).max_age(age).max_idle(age).keyed();
+        let balances = client.cache("balance", 10_000).keyed();
         Self { balances, db }
     }
 

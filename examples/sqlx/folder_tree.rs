@@ -45,8 +45,6 @@ pub const SET_PATH: &str = "
 
 /// Limits a load, and the wait for the tree's lock.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Limits how long a path is stale if a process crashes between a commit and its invalidations.
-const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The state of one process.
 #[derive(Clone)]
@@ -60,7 +58,7 @@ pub struct Tree {
 impl Tree {
     /// Creates the cache, which clones share.
     pub fn new(client: &Client, pool: PgPool) -> Self {
-        let paths = client.cache("example-paths", 10_000).max_age(MAX_AGE).max_idle(MAX_AGE);
+        let paths = client.cache("example-paths", 10_000);
         Self {
             lock: client.lock("example-tree").timeout(TIMEOUT),
             paths: paths.keyed(),

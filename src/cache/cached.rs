@@ -39,8 +39,7 @@ use crate::runtime::with_timers;
 ///     Ok(80) // query the database
 /// }
 ///
-/// let max_age = std::time::Duration::from_secs(300); // in case a write is missed
-/// let price = client.rw_lock("price").cached().max_age(max_age);
+/// let price = client.rw_lock("price").cached();
 /// assert_eq!(*price.get_with(load_price).await?, 80); // miss
 /// assert_eq!(*price.get_with(load_price).await?, 80); // hit
 /// price.write().call_to_completion(|_| update_price()).await?; // in any process
@@ -202,7 +201,8 @@ impl<T> Cached<T> {
     }
 
     /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
-    /// that was made without the write lock.
+    /// that was made without the write lock. The default is five minutes, plus the age of
+    /// [`refresh_after`](Self::refresh_after) if that is set. `Duration::MAX` turns the limit off.
     #[must_use]
     #[doc(alias = "time_to_live")]
     pub fn max_age(mut self, age: Duration) -> Self {

@@ -345,7 +345,7 @@ impl<T> Core<T> {
 
     /// An entry that is merely too old for one handle stays for the others, until a load replaces it.
     pub fn remove_invalid(&self, key: &str) {
-        self.remove_if(&Options::default(), key, Validity::Invalid);
+        self.remove_if(&Options::any_age(), key, Validity::Invalid);
     }
 
     pub fn remove_if(&self, options: &Options, key: &str, validity: Validity) {

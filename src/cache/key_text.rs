@@ -101,9 +101,7 @@ impl Write for KeyText {
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> anyhow::Result<()> {
 /// # let client = lockwright::Client::connect("memory://").await?;
-/// let max_age = std::time::Duration::from_secs(300); // in case a write is missed
-/// let prices: KeyedCache<TupleKey<(String, u64)>, u32> =
-///     client.cache("prices", 10_000).max_age(max_age).max_idle(max_age).keyed();
+/// let prices: KeyedCache<TupleKey<(String, u64)>, u32> = client.cache("prices", 10_000).keyed();
 ///
 /// let key = TupleKey(("shop:eu".to_owned(), 7));
 /// assert_eq!(*prices.get_with(&key, || async { anyhow::Ok(80) }).await?, 80);

@@ -60,8 +60,7 @@ use crate::locks::work::{ProveFirst, boxed};
 /// # let client = lockwright::Client::connect("memory://").await?;
 /// # async fn update_price(_: ItemId, _: u32) -> anyhow::Result<()> { Ok(()) }
 /// # async fn select_price(_: ItemId) -> anyhow::Result<u32> { Ok(95) }
-/// let max_age = std::time::Duration::from_secs(300); // in case a write is missed
-/// let prices = client.cache::<u32>("prices", 10_000).max_age(max_age).max_idle(max_age);
+/// let prices = client.cache::<u32>("prices", 10_000);
 /// let prices = prices.keyed::<ItemId>();
 /// let boots = ItemId { shop: 1, item: 23 };
 /// assert_eq!(*prices.get_many_with([boots], select_prices).await?[&boots], 80);
@@ -209,7 +208,7 @@ impl<K: Display, T> KeyedCache<K, T> {
     ///
     /// **Prefer to make the change under [`write`](Self::write).** Here, lookups can return the old
     /// value until this call has returned. A crash, a dropped request or an outage after the commit
-    /// can leave that value cached until [`max_age`](Self::max_age), or indefinitely without one.
+    /// can leave that value cached until [`max_age`](Self::max_age).
     ///
     /// It waits as a write does, so hold neither a bare guard of the key nor a pool's connection.
     /// Within the work of [`Lock::transaction`], it returns at once instead, and takes effect when the
@@ -279,7 +278,8 @@ impl<K, T> KeyedCache<K, T> {
     }
 
     /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
-    /// that was made without the write lock.
+    /// that was made without the write lock. The default is five minutes, plus the age of
+    /// [`refresh_after`](Self::refresh_after) if that is set. `Duration::MAX` turns the limit off.
     ///
     /// # Examples
     ///
@@ -295,22 +295,19 @@ impl<K, T> KeyedCache<K, T> {
     ///     lifetime: Duration,
     /// }
     ///
-    /// async fn get_token(
+    /// async fn get_token<Load: Future<Output = Result<Token>> + Send + 'static>(
     ///     tokens: &KeyedCache<u64, Token>,
     ///     key: &u64,
-    ///     load: impl Future<Output = Result<Token>> + Send + 'static,
+    ///     load: impl Fn() -> Load,
     /// ) -> Result<Arc<Token>> {
-    ///     let shortest = Duration::from_secs(10);
-    ///     let lifetime = tokens.get_if_cached(key).map_or(shortest, |token| token.lifetime);
-    ///     Ok(tokens.clone().max_age(lifetime).get_with(key, || load).await?)
+    ///     let latest = tokens.clone().max_age(Duration::MAX).get_with(key, &load).await?;
+    ///     Ok(tokens.clone().max_age(latest.lifetime).get_with(key, &load).await?)
     /// }
     /// ```
     ///
-    /// * The age counts from the start of the load.
-    /// * `shortest` applies while the lifetime is unknown, as after a reconnect. No entry's
-    ///   lifetime may be shorter, and a load should take less.
-    /// * An expired value stays in memory until it is reloaded or evicted, and the plain cache
-    ///   still returns it.
+    /// * The age counts from the start of the load, so a load should take less than any lifetime.
+    /// * An expired value stays in memory until it is reloaded or evicted, and a handle with a greater
+    ///   `max_age` still returns it.
     #[must_use]
     #[doc(alias = "time_to_live", alias = "expire_after")]
     pub fn max_age(self, age: Duration) -> Self {

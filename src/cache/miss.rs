@@ -377,7 +377,6 @@ impl<'a, T> Miss<'a, T> {
     /// Returns whether a load that started at `loaded_at` satisfies this caller's bounds on its age.
     fn is_young_enough(&self, loaded_at: Instant) -> bool {
         let age = self.called_at - loaded_at;
-        self.options.max_age.is_none_or(|max_age| age <= max_age)
-            && !self.options.is_too_early(loaded_at)
+        age <= self.options.age_limit() && !self.options.is_too_early(loaded_at)
     }
 }

@@ -9,6 +9,9 @@ use crate::engine::{Session, Validity, cache_timing};
 use crate::locks::Lock;
 use crate::protocol::Feature;
 
+/// For how long a change that has missed the write lock can stay invisible, unless `max_age` is set.
+const DEFAULT_MAX_AGE: Duration = Duration::from_secs(300);
+
 /// The settings of one handle.
 #[derive(Clone, Copy, Default)]
 pub struct Options {
@@ -21,6 +24,22 @@ pub struct Options {
 }
 
 impl Options {
+    /// Accepts a value of any age, as another handle may.
+    pub fn any_age() -> Self {
+        Self {
+            max_age: Some(Duration::MAX),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the age at which a value expires. The default counts from the time of a refresh, which
+    /// could otherwise never be due.
+    #[inline]
+    pub fn age_limit(&self) -> Duration {
+        let default = || self.refresh_after.unwrap_or_default().saturating_add(DEFAULT_MAX_AGE);
+        self.max_age.unwrap_or_else(default)
+    }
+
     pub fn apply(&self, lock: Lock) -> Lock {
         match self.lease {
             Some(length) => lock.lease(length),
@@ -79,9 +98,7 @@ impl Options {
         if self.is_too_early(entry.loaded_at) {
             return Duration::ZERO;
         }
-        self.max_age.map_or(Duration::MAX, |max_age| {
-            max_age.saturating_sub(entry.read.ticket.now() - entry.loaded_at)
-        })
+        self.age_limit().saturating_sub(entry.read.ticket.now() - entry.loaded_at)
     }
 
     pub fn validity<T>(&self, entry: &Entry<T>) -> Validity {
@@ -100,7 +117,7 @@ impl Options {
     pub fn validity_at<T>(&self, entry: &Entry<T>, now: Instant) -> Validity {
         match entry.read.ticket.validity_at(now) {
             Validity::Invalid => Validity::Invalid,
-            _ if self.max_age.is_some_and(|age| now - entry.loaded_at >= age) => Validity::Invalid,
+            _ if now - entry.loaded_at >= self.age_limit() => Validity::Invalid,
             _ if self.is_too_early(entry.loaded_at) => Validity::Invalid,
             _ if !entry.generation.is_current_at(now) => Validity::Lapsed,
             validity => validity,

@@ -232,7 +232,7 @@ impl<T: Send + Sync + 'static> Refresh<T> {
     }
 
     fn is_still_valid(&self, target: &Target<T>) -> bool {
-        let is_valid = |entry: &Entry<T>| Options::default().validity(entry) == Validity::Valid;
+        let is_valid = |entry: &Entry<T>| Options::any_age().validity(entry) == Validity::Valid;
         self.core.store.find(self.key(target), |it| Some(target.is(it) && is_valid(it)))
             == Some(true)
     }

@@ -95,6 +95,7 @@ async fn max_age_counts_from_the_start_of_the_load() -> Result {
 #[tokio::test(start_paused = true)]
 async fn entries_outlast_their_long_lease() -> Result {
     let (cache, _, other) = setup(100).await;
+    let cache = cache.max_age(Duration::MAX);
     for key in 0..100 {
         get_or(&cache, &key.to_string(), 1).await;
     }

@@ -3,6 +3,7 @@
 mod bounds;
 mod deadlocks;
 mod entries;
+mod expiry;
 mod idle;
 mod invalidation;
 mod keys;

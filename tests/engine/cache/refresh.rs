@@ -144,6 +144,7 @@ async fn keys_that_age_together_have_a_bounded_number_of_refreshes() {
 #[tokio::test(start_paused = true)]
 async fn keys_that_always_hang_leave_room_for_others() {
     let ((cache, ..), loads) = (aged(101).await, Counter::default());
+    let cache = cache.max_age(HOUR);
     for _ in 0..400 {
         (0..100).for_each(|key| _ = hit(&cache, &key.to_string(), &loads, pending));
         get_or(&cache, "100", 2).await;

@@ -77,13 +77,30 @@ async fn write_of_a_tag_reloads_only_its_keys() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tags_and_tokens_outlast_the_default_age() -> Result<()> {
+    let (hosts, source) = (hosts().await?, Source::default());
+    let (tokens, tags) = (
+        hosts[0].cache("tokens", 10).keyed(),
+        hosts[0].cache("tags", 10).keyed(),
+    );
+    let (since, lifetime) = (tag_time(&tags, &1).await?, 3600 * SECOND);
+    for _ in 0..3 {
+        get_token(&tokens, &1, || source.query(Some(Token { lifetime }))).await?;
+        sleep(400 * SECOND).await;
+    }
+    assert_eq!(source.take_count(), 1);
+    assert_eq!(tag_time(&tags, &1).await?, since);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_token_is_reloaded_after_its_own_lifetime() -> Result<()> {
     let hosts = hosts().await?;
     let tokens = hosts[0].cache("tokens", 10).keyed();
     let count_loads = async |key, lifetime| {
         let (source, started) = (Source::default(), Instant::now());
         while started.elapsed() < 90 * SECOND {
-            get_token(&tokens, &key, source.query(Some(Token { lifetime }))).await?;
+            get_token(&tokens, &key, || source.query(Some(Token { lifetime }))).await?;
             sleep(SECOND).await;
         }
         anyhow::Ok(source.take_count())
@@ -104,9 +121,8 @@ async fn tags_combine_with_refresh_and_expiry() -> Result<()> {
     let get = async |hours: u32| {
         let (shop, brand) = (tag_time(&tags, &1).await?, tag_time(&tags, &2).await?);
         let tokens = tokens.clone().loaded_after(shop).refresh_after(SECOND).loaded_after(brand);
-        let load = source.query(Some(Token {
-            lifetime: hours * 3600 * SECOND,
-        }));
+        let lifetime = hours * 3600 * SECOND;
+        let load = || source.query(Some(Token { lifetime }));
         anyhow::Ok(get_token(&tokens, &7, load).await?.lifetime.as_secs() / 3600)
     };
     for (hours, tag) in [(1, "1"), (2, "2"), (3, "1"), (4, "2")] {
