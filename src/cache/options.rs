@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::store::Entry;
+use super::store::{DEFAULT_MAX_AGE, Entry};
 use crate::engine::{Session, Validity, cache_timing};
 use crate::locks::Lock;
 use crate::protocol::Feature;
-
-/// For how long a change that has missed the write lock can stay invisible, unless `max_age` is set.
-const DEFAULT_MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The settings of one handle.
 #[derive(Clone, Copy, Default)]
@@ -114,10 +111,16 @@ impl Options {
     }
 
     #[inline]
+    fn is_expired<T>(&self, entry: &Entry<T>, now: Instant) -> bool {
+        (self.max_age.is_some() || now >= entry.young_until)
+            && now - entry.loaded_at >= self.age_limit()
+    }
+
+    #[inline]
     pub fn validity_at<T>(&self, entry: &Entry<T>, now: Instant) -> Validity {
         match entry.read.ticket.validity_at(now) {
             Validity::Invalid => Validity::Invalid,
-            _ if now - entry.loaded_at >= self.age_limit() => Validity::Invalid,
+            _ if self.is_expired(entry, now) => Validity::Invalid,
             _ if self.is_too_early(entry.loaded_at) => Validity::Invalid,
             _ if !entry.generation.is_current_at(now) => Validity::Lapsed,
             validity => validity,

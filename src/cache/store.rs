@@ -7,6 +7,7 @@ use std::borrow::Borrow;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -18,12 +19,17 @@ use crate::sync::{MutexExt, RwLockExt};
 
 const MAX_SHARDS: usize = 64;
 
+/// For how long a change that has missed the write lock can stay invisible, unless `max_age` is set.
+pub const DEFAULT_MAX_AGE: Duration = Duration::from_secs(300);
+
 pub struct Entry<T> {
     pub value: Arc<T>,
     pub read: CachedRead,
     pub generation: Generation,
     /// When the load started.
     pub loaded_at: Instant,
+    /// When the value reaches [`DEFAULT_MAX_AGE`]. Comparing two times costs a hit less than computing an age.
+    pub young_until: Instant,
     pub backoff: Backoff,
     /// Where the key starts in the lock's name.
     key_start: u32,
@@ -65,6 +71,7 @@ impl<T> Entry<T> {
             read,
             generation,
             loaded_at,
+            young_until: loaded_at + DEFAULT_MAX_AGE,
             backoff: Backoff::default(),
             key_start: key_start as u32,
         }
