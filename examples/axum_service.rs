@@ -43,7 +43,6 @@ const WRITE_LIMIT: Duration = Duration::from_secs(8);
 /// Redlock, etcd and ZooKeeper have no lease per lock, so there, shorten the client's instead.
 const WRITE_LEASE: Duration = Duration::from_secs(6);
 
-
 #[derive(Clone)]
 struct App {
     client: Client,

@@ -91,7 +91,7 @@ impl Tree {
     async fn update_paths(&self, tx: &mut PgConnection, id: i64) -> Result<()> {
         let level = async |_| {
             query(SET_PATH).bind(id).execute(&mut *tx).await?;
-            self.paths.invalidate_everywhere(&id).await?; // takes effect after the commit
+            self.paths.invalidate_everywhere(&id).await?; // takes effect with the commit
             for child in query_scalar(CHILDREN).bind(id).fetch_all(&mut *tx).await? {
                 Box::pin(self.update_paths(tx, child)).await?;
             }

@@ -320,7 +320,7 @@ impl<T> Core<T> {
     #[cold]
     #[inline(never)]
     fn is_invalidated_by_transaction(&self, key: &str) -> bool {
-        transaction::is_invalidated(&self.locks.entry(key))
+        transaction::is_invalidated(self.locks.name(), &self.locks.entry(key))
     }
 
     pub fn valid_value(&self, options: &Options, key: &str) -> Option<Arc<T>> {

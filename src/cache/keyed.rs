@@ -211,8 +211,8 @@ impl<K: Display, T> KeyedCache<K, T> {
     /// can leave that value cached until [`max_age`](Self::max_age).
     ///
     /// It waits as a write does, so hold neither a bare guard of the key nor a pool's connection.
-    /// Within the work of [`Lock::transaction`], it returns at once instead, and takes effect when the
-    /// transaction has ended. [`Cache::invalidate_everywhere`] has the exact rules.
+    /// Within the work of [`Lock::transaction`], it returns at once instead, and takes effect with the
+    /// commit. [`Cache::invalidate_everywhere`] has the exact rules.
     ///
     /// # Errors
     ///

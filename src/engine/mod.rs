@@ -49,8 +49,10 @@ pub use acquire::table::{
     IdlePolicy, LockEntry, LockTable, MAX_STORED_NAME_BYTES, ReceiptClaim, bound_name,
 };
 pub use acquire::{Acquire, LockOptions};
+pub use cache::announced::{AnnouncedWrite, Ending};
 pub use cache::ended::EndedEntries;
 pub use cache::generation::{Generation, Generations};
+pub use cache::late::{invalidate_all, invalidate_later};
 pub use cache::read::{CachedRead, is_unbroken};
 pub use cache::signal::{Signal, Signals, send_heartbeats};
 pub use cache::timing as cache_timing;

@@ -46,7 +46,9 @@ impl Lock {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work` and then releases the lock.
+    /// Dropping the future drops `work` and then releases the lock. A `COMMIT` that was already sent can
+    /// land after that, so the caches of a write lock are invalidated once more, a second later.
+    /// [`Client::close`](crate::Client::close) waits for that.
     ///
     /// # Examples
     ///

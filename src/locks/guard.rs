@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
+use super::running::RunningWork;
 use super::status::{self, MultiStatus, Status};
 use crate::engine::{
     CachedRead, Call, Claim, GuardPart, LockEntry, PollCheck, Release, Runner, Session,
@@ -351,14 +352,17 @@ impl Guard {
         call: &Call,
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = Option<F::Output>> {
-        let mut watch = None;
+        let (mut watch, mut running) = (None, RunningWork::new(self));
         poll_fn(move |cx| {
             if !self.is_held() {
                 return Poll::Ready(None);
             }
             let _entered = self.span.enter();
             match call.enter(|| work.as_mut().poll(cx)) {
-                Poll::Ready(output) => Poll::Ready(Some(output)),
+                Poll::Ready(output) => {
+                    running.finish();
+                    Poll::Ready(Some(output))
+                }
                 Poll::Pending => self.poll_lost(&mut watch, cx).map(|()| None),
             }
         })

@@ -1,103 +1,128 @@
-//! An invalidation within a transaction takes effect when that has ended.
+//! The keys that a transaction's work invalidates.
 //!
-//! Waiting for the key any earlier could deadlock: its holder may need the transaction's rows, or its
-//! connection. So the work only collects keys. Afterwards, one task acquires their write locks, and
-//! keeps trying through an outage. A key beyond the client's bound is refused at once, which lets the
-//! work roll back instead of leaving a stale value.
+//! Waiting for a key within the work could deadlock: its holder may need the transaction's rows, or its
+//! connection. So the work only collects keys, which are [announced](super::announce) before the commit.
+//!
+//! That takes a request for each key, while the transaction holds its rows. So if a cache has more than
+//! [`MAX_KEYS_PER_CACHE`], the locks of its [generation] replace them, which clears it in every process.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::mem;
-use std::pin::pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join};
-use futures_util::{FutureExt, StreamExt, stream};
 use tokio::sync::watch;
-use tokio::task::yield_now;
-use tokio::time::timeout;
 
-use crate::engine::{
-    CallKind, CallStack, GuardView, LockEntry, LockTable, MAX_CONCURRENT_REQUESTS,
-    UncancellableWork,
-};
+use crate::engine::{CallStack, GuardView, LockEntry, LockTable, Session, UncancellableWork};
 use crate::error::LockError;
-use crate::locks::to_completion::{UnfinishedLocks, relock};
-use crate::locks::validate::MAX_NAMES;
-use crate::locks::{CallPath, Lock};
-use crate::protocol::Kind;
-use crate::runtime::join_all;
+use crate::locks::to_completion::{Written, invalidate_unconfirmed};
+use crate::locks::{Guard, Lock};
+use crate::protocol::{Kind, generation};
 use crate::sync::MutexExt;
-use crate::sync::atomic::Ordering::SeqCst;
-use crate::telemetry;
 
-/// How many invalidations of one client can be unfinished, over all its transactions.
-const MAX_DEFERRED: usize = MAX_NAMES;
+/// Announcing this many keys takes a few milliseconds, and fits into ZooKeeper's limit on nodes.
+const MAX_KEYS_PER_CACHE: usize = 500;
 
-/// The keys that a transaction's work has invalidated. Dropping this starts their invalidation.
+/// What a transaction shares with its work.
 pub struct Invalidations {
-    /// The write locks of the transaction itself, sorted by name. They need no other invalidation.
-    written: Vec<Arc<LockEntry>>,
+    /// The write locks of the transaction itself, sorted by name.
+    pub written: Vec<Key>,
     /// The calls that enclose the transaction.
     callers: CallStack,
     /// One for each client that the keys belong to.
     batches: Mutex<Vec<Batch>>,
-    pub unfinished: Unfinished,
+    /// The caller waits until this has no receiver.
+    pub unfinished: watch::Sender<()>,
 }
 
-/// The invalidations that the transaction's caller waits for. Each has a receiver.
-#[derive(Clone, Default)]
-pub struct Unfinished(watch::Sender<()>);
+/// The write lock of a cached value, or of a cache's generation.
+#[derive(Clone)]
+pub struct Key {
+    pub entry: Arc<LockEntry>,
+    pub lease: Duration,
+    pub holder: Holder,
+}
 
-/// Keys of one client. Those that remain when this is dropped are logged as given up.
+/// Which of the calls around the work holds a key.
+#[derive(Clone)]
+pub enum Holder {
+    None,
+    /// This guard keeps the caches out, unless it is lost.
+    Writer(GuardView),
+    /// The key's own load, which cannot end before the transaction has.
+    Load,
+}
+
+/// Keys of one client.
 struct Batch {
     table: Arc<LockTable>,
-    /// The names of the keys that are not invalidated yet.
-    remaining: BTreeSet<Arc<str>>,
-    /// Until the invalidation starts.
-    keys: Vec<Key>,
-    /// The latest error of a key that remains.
-    failure: LockError,
-    has_refused: bool,
-    _delays_close: UncancellableWork,
+    keys: BTreeMap<Arc<str>, Key>,
+    /// For each cache, the names of the keys that need a writer.
+    caches: BTreeMap<Arc<str>, Extent>,
+    delays_close: UncancellableWork,
 }
 
-struct Key {
-    name: Arc<str>,
-    lock: Lock,
-    /// The guard of an enclosing call that writes this key. It suffices unless it is lost.
-    enclosing: Option<GuardView>,
-    delays_caller: Option<watch::Receiver<()>>,
+/// How much of one cache is invalidated.
+enum Extent {
+    Keys(Vec<Arc<str>>),
+    Everything,
 }
 
 impl Lock {
-    /// Makes a write that changes nothing, on the write lock of one key.
-    pub(crate) async fn invalidate(self) -> Result<(), LockError> {
+    /// Makes a write that changes nothing, on the write lock of one key of `cache`.
+    pub(crate) async fn invalidate(self, cache: Arc<str>) -> Result<(), LockError> {
         match Invalidations::current() {
-            Some(invalidations) => invalidations.defer(&self),
+            Some(invalidations) => invalidations.defer(&self, cache),
             None => self.call_to_completion(|_| ready(Ok(()))).await,
         }
     }
 }
 
-/// Returns whether the running transaction has invalidated this key. Its work must then miss it.
-pub fn is_invalidated(key: &LockEntry) -> bool {
+/// Returns whether the running transaction has invalidated this key of `cache`. Its work must then miss it.
+pub fn is_invalidated(cache: &str, key: &LockEntry) -> bool {
     Invalidations::current().is_some_and(|invalidations| {
         let batches = invalidations.batches.lock_unpoisoned();
-        batches
-            .iter()
-            .any(|it| Arc::ptr_eq(&it.table, key.table()) && it.remaining.contains(&key.name))
+        batches.iter().filter(|it| Arc::ptr_eq(&it.table, key.table())).any(|batch| {
+            batch.keys.contains_key(&key.name)
+                || matches!(batch.caches.get(cache), Some(Extent::Everything))
+        })
     })
 }
 
+impl Key {
+    pub fn session(&self) -> &Arc<Session> {
+        self.entry.session()
+    }
+
+    pub fn guard(&self) -> Option<&GuardView> {
+        match &self.holder {
+            Holder::Writer(guard) => Some(guard),
+            Holder::None | Holder::Load => None,
+        }
+    }
+
+    pub fn to_written(&self) -> Written {
+        Written {
+            name: self.entry.name.clone(),
+            enclosing: self.guard().cloned(),
+        }
+    }
+}
+
 impl Invalidations {
-    pub fn new(written: Vec<Arc<LockEntry>>) -> Self {
+    pub fn new(guard: &Guard) -> Self {
+        let names = guard.status().views().iter().zip(&guard.entries);
+        let written = names.filter(|(view, _)| view.kind == Kind::Write).map(|(view, entry)| Key {
+            entry: entry.clone(),
+            lease: view.lease(),
+            holder: Holder::Writer(view.clone()),
+        });
         Self {
-            written,
+            written: written.collect(),
             callers: CallStack::current(),
             batches: Mutex::default(),
-            unfinished: Unfinished::default(),
+            unfinished: watch::Sender::default(),
         }
     }
 
@@ -105,148 +130,107 @@ impl Invalidations {
         CallStack::transaction()?.downcast().ok()
     }
 
-    fn defer(&self, lock: &Lock) -> Result<(), LockError> {
+    /// Makes `close` wait, in each client that has a key.
+    pub fn delay_close(&self) -> Vec<UncancellableWork> {
+        let own = self.written.first().map(|key| key.session().shutdown.lifecycle().delay_close());
+        let batches = self.batches.lock_unpoisoned();
+        batches.iter().map(|batch| batch.delays_close.clone()).chain(own).collect()
+    }
+
+    /// Returns the keys that the work has invalidated so far. The caller then has to invalidate them.
+    pub fn take(&self) -> Vec<Key> {
+        let batches = mem::take(&mut *self.batches.lock_unpoisoned());
+        batches.into_iter().flat_map(|batch| batch.keys.into_values()).collect()
+    }
+
+    fn defer(&self, lock: &Lock, cache: Arc<str>) -> Result<(), LockError> {
         lock.validate()?;
         let (entry, acquire) = lock.acquires().next().expect("a key has one lock");
-        let own = self.written.binary_search_by(|it| it.name.cmp(&entry.name));
-        if own.is_ok_and(|index| Arc::ptr_eq(&self.written[index], entry)) {
+        let own = self.written.binary_search_by(|it| it.entry.name.cmp(&entry.name));
+        if own.is_ok_and(|index| Arc::ptr_eq(&self.written[index].entry, entry)) {
             return Ok(());
         }
-        let key = self.callers.clone().sync_scope(|| {
-            let enclosing = acquire.enclosing(entry).map(|(view, _)| view);
-            let enclosing = enclosing.filter(|view| view.kind == Kind::Write);
-            // A caller that holds the key as a reader, or through its owner, would wait for itself.
-            let can_wait = enclosing.is_some() || !acquire.is_reentry(entry);
-            Key {
-                name: entry.name.clone(),
-                // A hold that another task passes on does not prove that the caches have released.
-                lock: lock.clone().dedicated(),
-                enclosing,
-                delays_caller: can_wait.then(|| self.unfinished.0.subscribe()),
-            }
-        });
+        let is_loaded =
+            || self.callers.loads().any(|it| it.names.binary_search(&entry.name).is_ok());
+        let holder = match self.callers.clone().sync_scope(|| acquire.enclosing(entry)) {
+            Some((view, _)) if view.kind == Kind::Write => Holder::Writer(view),
+            _ if is_loaded() => Holder::Load,
+            _ => Holder::None,
+        };
+        let key = Key {
+            entry: entry.clone(),
+            lease: acquire.lease(entry),
+            holder,
+        };
 
         let mut batches = self.batches.lock_unpoisoned();
         let index = batches.iter().position(|batch| Arc::ptr_eq(&batch.table, lock.table()));
         let index = index.unwrap_or(batches.len());
         if index == batches.len() {
-            batches.push(Batch::new(lock.table().clone())?);
+            batches.push(Batch::new(lock.table().clone()));
         }
-        batches[index].add(key)
+        batches[index].add(cache, key);
+        Ok(())
     }
 }
 
+/// Invalidates the keys that were never announced. Work that has failed can have committed by itself, and
+/// a task that it has spawned can add a key late.
 impl Drop for Invalidations {
     fn drop(&mut self) {
-        let batches = mem::take(&mut *self.batches.lock_unpoisoned());
-        for batch in batches {
-            batch.table.session.clone().tasks.spawn(batch.run());
+        for batch in mem::take(&mut *self.batches.lock_unpoisoned()) {
+            let (session, delays_caller) =
+                (batch.table.session.clone(), self.unfinished.subscribe());
+            session.clone().tasks.spawn(async move {
+                let first = batch.keys.keys().next().expect("a batch has a key").clone();
+                let names = batch.keys.values().map(Key::to_written);
+                // Failed transactions would otherwise pile up for as long as an outage lasts.
+                let invalidation = invalidate_unconfirmed(&session, names.collect());
+                session.link.while_reachable(&first, invalidation).await;
+                drop((batch.delays_close, delays_caller));
+            });
         }
-    }
-}
-
-impl Unfinished {
-    /// Waits for the deferred keys, and until the `lost` write locks have been acquired again. Returns
-    /// how many remain if none has finished for `limit`. They continue in the background.
-    pub fn wait(self, lost: Vec<Arc<LockEntry>>, limit: Duration) -> BoxFuture<'static, usize> {
-        let locks = lost.into_iter().map(|entry| Lock::new(Kind::Write, [entry]));
-        // An enclosing call that still holds a name has kept the caches out.
-        let locks = locks.filter(|lock| !lock.is_held_by_caller());
-        let relocks = Vec::from_iter(locks.map(|lock| {
-            let delays_caller = self.0.subscribe();
-            relock(lock, None).map(|_| drop(delays_caller))
-        }));
-        Box::pin(async move {
-            let mut finished = pin!(join(
-                CallPath::empty().scope(join_all(relocks)),
-                self.0.closed()
-            ));
-            let mut remaining = self.0.receiver_count();
-            while timeout(limit, &mut finished).await.is_err() {
-                match self.0.receiver_count() {
-                    count if count == remaining => return count,
-                    count => remaining = count,
-                }
-            }
-            0
-        })
     }
 }
 
 impl Batch {
-    fn new(table: Arc<LockTable>) -> Result<Self, LockError> {
-        let (lifecycle, no_locks) = (
-            table.session.shutdown.lifecycle(),
-            Weak::<UnfinishedLocks>::new(),
-        );
-        Ok(Self {
-            _delays_close: lifecycle.begin_uncancellable(no_locks, CallStack::origin)?,
+    fn new(table: Arc<LockTable>) -> Self {
+        Self {
+            delays_close: table.session.shutdown.lifecycle().delay_close(),
             table,
-            remaining: BTreeSet::new(),
-            keys: Vec::new(),
-            failure: LockError::Closed,
-            has_refused: false,
-        })
+            keys: BTreeMap::new(),
+            caches: BTreeMap::new(),
+        }
     }
 
-    fn add(&mut self, key: Key) -> Result<(), LockError> {
-        let name = &key.name;
-        if self.remaining.contains(name) {
-            return Ok(());
-        }
-        let admit = |count: usize| (count < MAX_DEFERRED).then_some(count + 1);
-        if self.table.deferred_invalidations.fetch_update(SeqCst, SeqCst, admit).is_ok() {
-            self.remaining.insert(name.clone());
-            self.keys.push(key);
-            return Ok(());
-        }
-        let error = match self.remaining.len() {
-            MAX_DEFERRED => LockError::Refused(format!(
-                "a transaction can invalidate at most {MAX_DEFERRED} keys (call clear_everywhere \
-                 after the transaction instead)"
-            )),
-            _ => LockError::Unavailable(format!(
-                "{MAX_DEFERRED} invalidations of this client's transactions are still unfinished"
-            )),
+    fn add(&mut self, cache: Arc<str>, key: Key) {
+        let (name, lease) = (key.entry.name.clone(), key.lease);
+        let extent = self.caches.entry(cache.clone()).or_insert(Extent::Keys(Vec::new()));
+        let Extent::Keys(names) = extent else {
+            return;
         };
-        // The work could ignore the error, and commit.
-        if !mem::replace(&mut self.has_refused, true) {
-            telemetry::invalidation_given_up(name, 1, &error);
+        let needs_writer = key.guard().is_none();
+        if self.keys.insert(name.clone(), key).is_none() && needs_writer {
+            names.push(name);
         }
-        Err(error.naming(name))
-    }
-
-    async fn run(mut self) {
-        // As uncancellable work, these acquires are admitted while the client is closing.
-        let call = CallStack::default().call_as([], CallKind::Uncancellable);
-        let attempt = |key: Key| {
-            let relocked = call.stack().scope(relock(key.lock, key.enclosing));
-            relocked
-                .inspect(|_| drop(key.delays_caller))
-                .map(|result| (key.name, result))
-                .boxed()
-        };
-        let attempts = stream::iter(mem::take(&mut self.keys)).map(attempt);
-        let mut results = attempts.buffer_unordered(MAX_CONCURRENT_REQUESTS).boxed();
-        while let Some((name, result)) = results.next().await {
-            match result {
-                Ok(()) => {
-                    self.remaining.remove(&name);
-                    self.table.deferred_invalidations.fetch_sub(1, SeqCst);
-                }
-                Err(error) => self.failure = error,
-            }
-            // A client's tasks have no cooperative budget, and an acquire can be ready at once.
-            yield_now().await;
+        if names.len() <= MAX_KEYS_PER_CACHE {
+            return;
         }
-    }
-}
-
-impl Drop for Batch {
-    fn drop(&mut self) {
-        if let Some(name) = self.remaining.first() {
-            telemetry::invalidation_given_up(name, self.remaining.len(), &self.failure);
-            self.table.deferred_invalidations.fetch_sub(self.remaining.len(), SeqCst);
+        for name in names {
+            self.keys.remove(name);
+        }
+        *extent = Extent::Everything;
+        for name in generation::lock_names(&*self.table.session.backend, &cache) {
+            let (entry, holder) = (self.table.entry(name), Holder::None);
+            let name = entry.name.clone();
+            self.keys.insert(
+                name,
+                Key {
+                    entry,
+                    lease,
+                    holder,
+                },
+            );
         }
     }
 }

@@ -30,7 +30,7 @@ use crate::error::LockError;
 use crate::protocol::timing::WATCHDOG_INTERVAL;
 use crate::protocol::{Feature, Kind, RELAXED_RECHECK_INTERVAL};
 use crate::sync::MutexExt;
-use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use crate::telemetry::DeadlockLog;
 
 /// The task at the front of a local queue is polled at least once per recheck. After this long
@@ -64,8 +64,6 @@ pub struct LockTable {
     hasher: RandomState,
     volumes: Mutex<Weak<Volumes>>,
     pub(super) call_probes: CallProbes,
-    /// How many keys the client's database transactions have yet to invalidate.
-    pub deferred_invalidations: AtomicUsize,
 }
 
 /// Like its entry, it stores the hash, so that a name is hashed only once.
@@ -123,7 +121,6 @@ impl LockTable {
             hasher: RandomState::new(),
             volumes: Mutex::default(),
             call_probes: CallProbes::default(),
-            deferred_invalidations: AtomicUsize::default(),
         })
     }
 

@@ -56,15 +56,19 @@
 //! | [`generation`] | The hold on a cache as a whole, which lets any process clear it |
 //! | [`ended`] | Tells a cache which values it can free |
 //! | [`signal`] | Messages through a lock's queue |
-//! | [`writer`] | What a client's writers do about caches, with the two modules below |
+//! | [`writer`] | What a client's writers do about caches, with the three modules below |
 //! | [`blocked`] | Steps aside for an unresponsive cache, and revokes the holds of one that has crashed |
 //! | [`failover`] | Repeats the invalidations that a former primary may not have passed on |
+//! | [`late`] | Invalidates again after a commit that can have outlasted its write lock |
+//! | [`announced`] | The writer that a transaction queues before its commit |
 //! | [`write_history`] | Remembers the names that this client has written, and when |
 
+pub mod announced;
 mod blocked;
 pub mod ended;
 mod failover;
 pub mod generation;
+pub mod late;
 pub mod read;
 pub mod signal;
 pub mod timing;

@@ -69,6 +69,9 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A cycle has this long to end by itself, through a timeout or a multi-lock that backs off.
 pub const MIN_CYCLE_TIME: Duration = Duration::from_secs(5);
 
+/// How long a `COMMIT` may take to land after its write has ended. Only `max_age` bounds a later one.
+pub const COMMIT_TIME: Duration = Duration::from_secs(1);
+
 /// A client remembers at least this much of its writes, to repeat them after a failover.
 pub const WRITE_HISTORY: Duration = Duration::from_secs(60);
 

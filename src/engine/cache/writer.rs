@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::blocked::BlockedLocks;
 use super::failover::RecentWrites;
+use super::late::InterruptedWrites;
 use crate::engine::session::Session;
 use crate::engine::session::ticket::Ticket;
 use crate::engine::session::waiting::{AcquireObserver, Aside};
@@ -13,6 +14,7 @@ use crate::protocol::{Feature, LostWrites, Reply};
 pub struct Writers {
     blocked: Arc<BlockedLocks>,
     recent_writes: RecentWrites,
+    interrupted: Arc<InterruptedWrites>,
 }
 
 /// A client that polls has no caches of its own, but others on its server can.
@@ -44,6 +46,12 @@ impl AcquireObserver for Writers {
 
     fn on_write_ended(&self, ticket: &Ticket) {
         self.recent_writes.end(ticket);
+    }
+
+    fn on_write_interrupted(&self, session: &Arc<Session>, lock: &Arc<str>) {
+        if shares_locks_with_caches(session) {
+            self.interrupted.add(session, lock);
+        }
     }
 
     fn on_primary_changed(&self, session: &Arc<Session>, lost: LostWrites) {

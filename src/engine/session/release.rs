@@ -24,7 +24,7 @@ use super::shutdown::exit;
 use super::ticket::Ticket;
 use super::window::Priority;
 use crate::error::{LossReason, Lost};
-use crate::protocol::{BackendError, Operation, PendingReply, Reply};
+use crate::protocol::{BackendError, Kind, Operation, PendingReply, Reply};
 use crate::runtime::{enter_durable_timers, is_thread_exiting};
 
 pub(super) struct Releases {
@@ -177,6 +177,10 @@ impl Future for ReleaseAttempts {
         let is_lost = reply == Reply::NotHeld && !this.ticket.has_racing_releases();
         if is_lost && this.was_held {
             this.ticket.report_loss(LossReason::Forgotten);
+            let request = &this.ticket.request;
+            if request.kind == Kind::Write && this.ticket.was_used() {
+                this.session.waiting.observer.on_write_interrupted(&this.session, &request.lock);
+            }
         }
         on_answered(&this.session, &this.ticket);
         Poll::Ready(if is_lost { Err(Lost) } else { Ok(()) })

@@ -1,49 +1,51 @@
 //! Invalidates the caches again after a write has lost its lock.
 //!
-//! A cache can have loaded the old value between the loss and the commit. Acquiring the lock once more
-//! makes it drop that value.
+//! A cache can have loaded the old value between the loss and the commit.
 
-use futures_util::FutureExt;
-use tokio::time::sleep;
+use std::sync::Arc;
 
-use super::RETRY_INTERVAL;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+
 use super::confirm::{confirm, is_exclusive};
-use crate::engine::{CallKind, CallStack, GuardView, UncancellableWork};
-use crate::error::LockError;
+use crate::engine::{
+    GuardView, MAX_CONCURRENT_REQUESTS, Session, UncancellableWork, invalidate_all,
+};
 use crate::locks::guard::Guard;
-use crate::locks::lock::Lock;
-use crate::runtime::join_all;
+
+/// A name that was written, and the guard of an enclosing call that may have held it throughout.
+pub struct Written {
+    pub name: Arc<str>,
+    pub enclosing: Option<GuardView>,
+}
 
 /// Invalidates the guard's exclusive names in the background. `close` waits for that.
 ///
 /// A name is skipped if the backend confirms that its guard in `enclosing` was never lost.
 pub fn invalidate(guard: &Guard, enclosing: &[GuardView], delays_close: UncancellableWork) {
     let names = guard.status().views().iter().zip(&guard.entries);
-    let relocks = names.filter(|(view, _)| is_exclusive(view)).map(|(view, entry)| {
-        let lock = Lock::new(view.kind, [entry.clone()]);
-        relock(
-            lock,
-            enclosing.iter().find(|it| it.name() == view.name()).cloned(),
-        )
+    let written = names.filter(|(view, _)| is_exclusive(view)).map(|(view, entry)| Written {
+        name: entry.name.clone(),
+        enclosing: enclosing.iter().find(|it| it.name() == view.name()).cloned(),
     });
-    // As uncancellable work, these acquires are admitted while the client is closing.
-    let call = CallStack::default().call_as([], CallKind::Uncancellable);
-    let relocks = call.stack().scope(join_all(Vec::from_iter(relocks)));
-    guard.session().tasks.spawn(relocks.map(|_| drop((call, delays_close))));
+    let (session, written) = (guard.session().clone(), written.collect());
+    guard.session().tasks.spawn(async move {
+        invalidate_unconfirmed(&session, written).await;
+        drop(delays_close);
+    });
 }
 
-/// Acquires and drops `lock` as soon as the backend allows, unless `enclosing` has had it throughout.
-pub async fn relock(lock: Lock, enclosing: Option<GuardView>) -> Result<(), LockError> {
-    if let Some(view) = enclosing {
-        confirm(lock.session(), &view).await;
-        if view.is_held() {
-            return Ok(());
+/// Invalidates each name as soon as the backend allows, unless an enclosing call has had it throughout.
+pub fn invalidate_unconfirmed(session: &Arc<Session>, written: Vec<Written>) -> BoxFuture<'_, ()> {
+    let unless_confirmed = move |Written { name, enclosing }| async move {
+        if let Some(view) = &enclosing {
+            confirm(session, view).await;
         }
-    }
-    loop {
-        match lock.lock().await {
-            Err(LockError::Unavailable(_)) => sleep(RETRY_INTERVAL).await,
-            result => return result.map(drop),
-        }
-    }
+        (!enclosing.is_some_and(|view| view.is_held())).then_some(name)
+    };
+    let names = stream::iter(written)
+        .map(unless_confirmed)
+        .buffer_unordered(MAX_CONCURRENT_REQUESTS);
+    let names = names.filter_map(std::future::ready).boxed();
+    Box::pin(async move { invalidate_all(session, names.collect().await).await })
 }

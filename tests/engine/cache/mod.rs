@@ -5,6 +5,7 @@ mod deadlocks;
 mod entries;
 mod expiry;
 mod idle;
+mod interrupted_writes;
 mod invalidation;
 mod keys;
 mod loads;

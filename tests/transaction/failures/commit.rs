@@ -144,6 +144,19 @@ async fn unreachable_database_leaves_the_outcome_unknown() -> Result<()> {
     world.expect(Claim::Unknown, &result).await
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn commit_that_lands_after_commit_unknown_invalidates_its_key() -> Result<()> {
+    let world = World::new().await?;
+    let blocker = world.block_commit(1).await?;
+    let last = "SET LOCAL statement_timeout = 0";
+    let result = world.a.with_limit(8 * SECOND).write_with(1, ready(Ok(())), last).await;
+    assert_eq!(world.b.cached(0).await?, 0);
+    drop(blocker);
+    until("the commit", async || world.has_committed(1).await.unwrap()).await;
+    world.expect(Claim::Unknown, &result).await
+}
+
 /// The transactions of one long job share a token, so the token alone cannot prove a commit.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]

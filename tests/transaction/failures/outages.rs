@@ -6,16 +6,20 @@ use support::failover::{Failover, Route};
 use support::service::Service;
 use support::time::with_timeout;
 
-use crate::fixture::{Claim, Host, SECOND, World, connect, increment, until};
+use crate::fixture::{Claim, Host, SECOND, World, connect, increment, until, version};
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn running_write_commits_while_redis_is_down() -> Result<()> {
     let mut world = World::new().await?;
-    let write = world.a.with_short_lease().with_limit(8 * SECOND).start_write(1).await;
+    let write = world.a.with_limit(8 * SECOND).start_write(1).await;
     world.redis.kill();
-    let result = write.finish().await;
-    world.redis.restart();
+    let admin = &world.admin;
+    let restart = async {
+        until("the commit", async || version(admin, 0).await.unwrap() == 1).await;
+        world.redis.restart();
+    };
+    let (result, ()) = tokio::join!(write.finish(), restart);
     world.expect(Claim::Committed, &result).await
 }
 

@@ -2,18 +2,19 @@
 
 use std::future::ready;
 
-use anyhow::Result;
-use futures_util::FutureExt;
+use anyhow::{Result, bail};
 use futures_util::future::BoxFuture;
-use lockwright::{CallPath, Client, LockError, Owner};
+use futures_util::{FutureExt, TryFutureExt};
+use lockwright::{CallPath, LockError, Owner};
 use support::logs;
 use support::time::{eventually, with_timeout};
 use tokio::time::timeout;
 
-use crate::fixture::{Claim, Host, Paused, SECOND, VERSION, World, increment, until};
+use crate::fixture::{Claim, Host, Paused, SECOND, VERSION, World, increment, lock_error, until};
 use crate::library::{Tx, query};
 
-const MAX_KEYS: i64 = 65_536;
+/// One more key of a cache clears it.
+const MAX_KEYS: i64 = 500;
 
 /// Makes write 1 under a job's lock, and invalidates the account before it changes it.
 fn write_as_job(
@@ -44,32 +45,35 @@ fn warnings() -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn key_is_invalidated_after_the_commit_and_before_ok() -> Result<()> {
+async fn key_is_dropped_before_the_commit_and_not_reloaded_during_it() -> Result<()> {
     let world = World::new().await?;
+    assert_eq!(world.b.cached(0).await?, 0);
     let blocker = world.block_commit(1).await?;
     let write = tokio::spawn(write_as_job(&world.a, ready(Ok(()))));
     world.until_commit_is_blocked().await;
-    // An early invalidation would be followed by a load of the old value.
-    for _ in 0..20 {
-        world.a.client.ping().await?;
-        assert_eq!(world.b.cached(0).await?, 0);
-    }
-    drop(blocker);
-    write.await??;
-    assert_eq!(world.b.cached(0).await?, 1);
-    Ok(())
+    eventually("the release", || world.b.cache.get_if_cached(&0).is_none()).await;
+    let unblock = async {
+        until("the lookup to queue behind the writer", async || {
+            let locks = world.a.client.inspect("account:0").await.unwrap();
+            locks.iter().flat_map(|lock| &lock.waiters).any(|it| it.is_read)
+        })
+        .await;
+        Ok(blocker.rollback().await?)
+    };
+    assert_eq!(tokio::try_join!(world.b.cached(0), unblock)?.0, 1);
+    write.await?
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
 async fn key_is_invalidated_after_a_hang_up_and_before_close_returns() -> Result<()> {
     let world = World::new().await?;
+    assert_eq!(world.b.cached(0).await?, 0);
     let blocker = world.block_commit(1).await?;
     tokio::select! {
         result = write_as_job(&world.a, ready(Ok(()))) => panic!("not blocked: {result:?}"),
         () = world.until_commit_is_blocked() => {}
     }
-    assert_eq!(world.b.cached(0).await?, 0);
     drop(blocker);
     world.a.client.close().await;
     assert_eq!(world.b.cached(0).await?, 1);
@@ -78,74 +82,86 @@ async fn key_is_invalidated_after_a_hang_up_and_before_close_returns() -> Result
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn key_is_invalidated_after_an_outage() -> Result<()> {
+async fn write_rolls_back_if_the_caches_cannot_be_told() -> Result<()> {
     let world = world_in_memory("outage").await?;
-    assert_eq!(world.b.cached(0).await?, 0);
-    let _logs = logs::collect();
-    let write = Paused::start(|pause| write_as_job(&world.a.with_limit(8 * SECOND), pause)).await;
+    let write = Paused::start(|pause| write_as_job(&world.a, pause)).await;
     world.a.client.faults()?.start_outage();
-    write.finish().await?;
+    let result = write.finish().await;
+    let error = lock_error(&result);
     assert!(
-        logs::thread_lines()
-            .iter()
-            .any(|it| it.contains("returns before its invalidations"))
+        matches!(error, LockError::Unavailable(it) if it.contains("caches could not be told")),
+        "{error}"
     );
-    assert_eq!(world.b.cached(0).await?, 0);
     world.a.client.faults()?.end_outage();
-    until("the invalidation", async || {
-        world.b.cached(0).await.unwrap() == 1
-    })
-    .await;
+    world.expect(Claim::NotCommitted, &result).await
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn outage_during_the_commit_leaves_no_old_value() -> Result<()> {
+    let world = world_in_memory("late-outage").await?;
+    assert_eq!(world.b.cached(0).await?, 0);
+    let blocker = world.block_commit(1).await?;
+    let write = tokio::spawn(write_as_job(&world.a, ready(Ok(()))));
+    world.until_commit_is_blocked().await;
+    world.a.client.faults()?.start_outage();
+    drop(blocker);
+    until("the commit", async || world.has_committed(1).await.unwrap()).await;
+    eventually("the release", || world.b.cache.get_if_cached(&0).is_none()).await;
+    world.a.client.faults()?.end_outage();
+    write.await??;
+    assert_eq!(world.b.cached(0).await?, 1);
     Ok(())
 }
 
-/// Thousands of keys can take longer than the time limit on a healthy server.
+/// Lookups share the old value of that load for as long as it runs.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn ok_waits_while_invalidations_make_progress() -> Result<()> {
+async fn ok_waits_for_a_load_from_before_the_commit() -> Result<()> {
     let world = World::new().await?;
-    let (first, second) = (
-        world.b.cache.write(&1).await?,
-        world.b.cache.write(&2).await?,
-    );
-    let (cache, pool) = (
-        world.a.cache.clone(),
-        world.a.with_limit(8 * SECOND).fenced(),
-    );
-    let mut write = tokio::spawn(
-        world.a.client.lock("a").transaction(&pool, async move |tx| {
-            cache.invalidate_everywhere(&1).await?;
-            cache.invalidate_everywhere(&2).await?;
-            increment(tx, 1, ready(Ok(()))).await
-        }),
-    );
-    let is_released = async || world.b.client.inspect("a").await.unwrap().is_empty();
-    until("the commit", async || {
-        world.has_committed(1).await.unwrap() && is_released().await
-    })
-    .await;
+    let cache = world.b.cache.clone();
+    let load = Paused::start(|pause| {
+        async move { cache.get(&0, pause.map_ok(|()| 0)).await.map(drop) }.boxed()
+    });
+    let load = load.await;
+    let mut write = tokio::spawn(write_as_job(&world.a, ready(Ok(()))));
+    until("the commit", async || world.has_committed(1).await.unwrap()).await;
     assert!(timeout(SECOND, &mut write).await.is_err());
-    drop(first);
-    assert!(
-        timeout(8 * SECOND, &mut write).await.is_err(),
-        "it has returned at the time limit"
-    );
-    drop(second);
-    write.await?
+    load.finish().await?;
+    write.await??;
+    assert_eq!(world.b.cached(0).await?, 1);
+    Ok(())
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn key_that_close_gives_up_is_logged() -> Result<()> {
+async fn ok_waits_for_no_holder_but_a_cache() -> Result<()> {
+    let world = World::new().await?;
+    let _reader = world.b.client.rw_lock("account:0").read().await?;
+    assert_eq!(world.b.cached(0).await?, 0);
+    with_timeout("the write", write_as_job(&world.a, ready(Ok(())))).await?;
+    assert_eq!(world.b.cached(0).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn load_can_invalidate_its_own_key() -> Result<()> {
+    let world = World::new().await?;
+    let load = write_as_job(&world.a, ready(Ok(()))).map_ok(|()| 0);
+    with_timeout("the load", world.a.cache.get(&0, load)).await?;
+    assert_eq!(world.a.cached(0).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn key_that_an_outage_keeps_from_being_invalidated_is_logged() -> Result<()> {
     let world = world_in_memory("given-up").await?;
     let _logs = logs::collect();
-    let write = Paused::start(|pause| write_as_job(&world.a, pause)).await;
+    let write = Paused::start(|pause| write_as_job(&world.a, pause.map(|_| bail!("failed")))).await;
     world.a.client.faults()?.start_outage();
-    let close = async {
-        until("the commit", async || world.has_committed(1).await.unwrap()).await;
-        world.a.client.close().await;
-    };
-    tokio::join!(write.finish(), close).0?;
+    assert!(write.finish().await.is_err());
     eventually("the warning", || warnings().len() == 1).await;
     assert!(
         warnings()[0].contains(r#"lock="account:0" count=1"#),
@@ -157,12 +173,11 @@ async fn key_that_close_gives_up_is_logged() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn distinct_keys_are_invalidated_once() -> Result<()> {
+async fn repeated_keys_do_not_clear_the_cache() -> Result<()> {
     let world = world_in_memory("distinct").await?;
     for id in 0..16 {
         world.b.cached(id).await?;
     }
-    let _logs = logs::collect();
     let write = world.a.client.lock("a").transaction(&world.a.fenced(), async |_| {
         for id in 0..1000 {
             world.a.cache.invalidate_everywhere(&(id % 10)).await?;
@@ -171,47 +186,27 @@ async fn distinct_keys_are_invalidated_once() -> Result<()> {
     });
     write.await?;
     assert_eq!(world.b.cache.entry_count(), 6);
-    let is_acquire = |line: &&String| line.starts_with(r#"DEBUG wait lock="account:"#);
-    assert_eq!(logs::thread_lines().iter().filter(is_acquire).count(), 10);
     Ok(())
 }
 
-/// The locks have another client than the cache, so transactions continue during its outage.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn outage_accumulates_a_bounded_number_of_keys() -> Result<()> {
-    let world = world_in_memory("bounded").await?;
-    let (cache, lock) = (
-        &world.a.cache,
-        Client::connect("memory://").await?.lock("a"),
-    );
-    world.a.client.faults()?.start_outage();
-    let invalidate = |keys: std::ops::Range<i64>| {
-        lock.transaction(&world.a.fenced(), async |_| -> Result<()> {
-            for key in keys {
+async fn many_keys_clear_their_cache_and_no_other() -> Result<()> {
+    let world = World::new().await?;
+    let (cache, other) = (&world.a.cache, world.b.client.cache("other", 8));
+    other.get("a", ready(anyhow::Ok(()))).await?;
+    for (count, is_cleared) in [(MAX_KEYS, false), (MAX_KEYS + 1, true), (100_000, true)] {
+        tokio::try_join!(world.a.cached(0), world.b.cached(0))?;
+        let write = world.a.client.lock("a").transaction(&world.a.fenced(), async |_| {
+            for key in 1..=count {
                 cache.invalidate_everywhere(&key).await?;
             }
-            anyhow::bail!("all were accepted")
-        })
-    };
-    let error = invalidate(0..MAX_KEYS + 1).await.unwrap_err().downcast()?;
-    assert!(
-        matches!(&error, LockError::Refused(it) if it.contains("clear_everywhere")),
-        "{error}"
-    );
-
-    let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    assert!(tasks < 1000, "{tasks} tasks for one transaction's keys");
-
-    let collecting = logs::collect();
-    let error = invalidate(-1..0).await.unwrap_err().downcast()?;
-    assert!(matches!(error, LockError::Unavailable(_)), "{error}");
-    assert!(warnings()[0].contains(r#"lock="account:-1""#));
-    drop(collecting);
-
-    world.a.client.faults()?.end_outage();
-    let is_accepted = async || !invalidate(-1..0).await.unwrap_err().is::<LockError>();
-    until("room for a key", is_accepted).await;
+            anyhow::Ok(cache.get_if_cached(&0).is_none())
+        });
+        assert_eq!(write.await?, is_cleared, "within the work of {count} keys");
+        assert_eq!(world.b.cache.get_if_cached(&0).is_none(), is_cleared);
+    }
+    assert_eq!(other.entry_count(), 1);
     Ok(())
 }
 
@@ -233,25 +228,17 @@ async fn key_that_the_caller_has_locked_is_not_awaited() -> Result<()> {
 /// Within the work, the owner could upgrade, but would release the write lock before the commit.
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn key_that_the_caller_reads_is_invalidated_after_that_hold() -> Result<()> {
+async fn key_that_the_caller_reads_is_invalidated_during_that_hold() -> Result<()> {
     let world = World::new().await?;
+    assert_eq!(world.b.cached(0).await?, 0);
     let read = world.a.client.rw_lock("account:0").read().call(async |_| {
-        let (blocker, write) = (
-            world.block_commit(1).await?,
-            write_as_job(&world.a, ready(Ok(()))),
-        );
-        let reload = async {
-            world.until_commit_is_blocked().await;
-            CallPath::empty().scope(world.b.cached(0)).await?;
-            Ok(blocker.rollback().await?)
-        };
-        tokio::try_join!(write, reload)
+        write_as_job(&world.a, ready(Ok(()))).await?;
+        CallPath::empty().scope(world.b.cached(0)).await
     });
-    with_timeout("the write", Owner::new().scope(read)).await?;
-    until("the invalidation", async || {
-        world.b.cached(0).await.unwrap() == 1
-    })
-    .await;
+    assert_eq!(
+        with_timeout("the write", Owner::new().scope(read)).await?,
+        1
+    );
     Ok(())
 }
 

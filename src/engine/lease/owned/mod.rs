@@ -205,7 +205,11 @@ impl Drop for OwnedTicket {
             release(&self.session, &self.ticket);
         }
         if self.ticket.request.kind == Kind::Write {
-            self.session.waiting.observer.on_write_ended(&self.ticket);
+            let observer = &self.session.waiting.observer;
+            observer.on_write_ended(&self.ticket);
+            if self.ticket.was_used() && self.ticket.loss_reason().is_some() {
+                observer.on_write_interrupted(&self.session, &self.ticket.request.lock);
+            }
         }
     }
 }

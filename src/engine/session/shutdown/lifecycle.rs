@@ -99,9 +99,14 @@ impl Lifecycle {
             running.reserve(unfinished);
         }
         running.push(locks);
-        Ok(UncancellableWork {
+        Ok(self.delay_close())
+    }
+
+    /// Makes `close` wait for what follows from work that was already admitted.
+    pub fn delay_close(&self) -> UncancellableWork {
+        UncancellableWork {
             _delays_close: self.drained.subscribe(),
-        })
+        }
     }
 
     /// Returns `false` if the client has already reached `stage`.
