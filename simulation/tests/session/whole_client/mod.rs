@@ -13,11 +13,13 @@
 //!    programs that hang in one, and have to log it.
 //!
 //! [`losses`] checks the same through restarts, old snapshots, flushes and evictions.
+//! [`commits`] checks freshness through killed writers, outages at the commit and cancelled commits.
 //! [`order`] checks that a fair queue keeps its order through outages and the loss of its data.
 //!
 //! A feature is finished when [`generator`] or [`traffic`] uses it.
 
 mod caller;
+mod commits;
 mod coverage;
 mod cycles;
 mod errors;
