@@ -72,8 +72,8 @@ impl<T> Cached<T> {
 
     /// Returns the cached value, or acquires the read lock and calls `load`.
     ///
-    /// Concurrent callers share one load, and its error. The load runs in a task of its own, without the
-    /// caller's task-local values. It can outlast its callers, so give it a timeout.
+    /// Concurrent callers share one load, and its error. The load runs in a task of its own, with only the
+    /// [carried](crate::Connect::carry) task-local values. It can outlast its callers, so give it a timeout.
     /// [`Cache::get_with`](crate::Cache::get_with) has the exact rules.
     ///
     /// # Errors
@@ -212,7 +212,7 @@ impl<T> Cached<T> {
 
     /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
     /// in the background. The old value is served until that succeeds, or until
-    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, without the caller's task-local
+    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the [carried](crate::Connect::carry) task-local
     /// values.
     ///
     /// A write waits for a running refresh, and a load of over a minute needs a longer

@@ -98,7 +98,7 @@ impl Locks {
         &self.table().session
     }
 
-    fn table(&self) -> &LockTable {
+    pub fn table(&self) -> &LockTable {
         match self {
             Self::Single(entry) => entry.table(),
             Self::Keyed { table, .. } => table,

@@ -79,8 +79,8 @@ pub struct KeyedCache<K, T> {
 impl<K: Display, T> KeyedCache<K, T> {
     /// Returns the value cached for `key`, or acquires the key's read lock and calls `load`.
     ///
-    /// Concurrent callers share one load, and its error. The load runs in a task of its own, without the
-    /// caller's task-local values. It can outlast its callers, so give it a timeout. [`Cache::get_with`]
+    /// Concurrent callers share one load, and its error. The load runs in a task of its own, with only the
+    /// [carried](crate::Connect::carry) task-local values. It can outlast its callers, so give it a timeout. [`Cache::get_with`]
     /// has the exact rules.
     ///
     /// # Errors
@@ -122,7 +122,7 @@ impl<K: Display, T> KeyedCache<K, T> {
     /// refresh. A key that it leaves out is absent from the result, and is not cached. The values are
     /// not a snapshot: each is at least as new as the last write before the call.
     ///
-    /// The load runs in a task of its own, without the caller's task-local values. That task also formats
+    /// The load runs in a task of its own, with only the [carried](crate::Connect::carry) task-local values. That task also formats
     /// the keys of its result. [`Cache::get_many_with`] has the exact rules.
     ///
     /// # Errors
@@ -339,7 +339,7 @@ impl<K, T> KeyedCache<K, T> {
 
     /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
     /// in the background. The old value is served until that succeeds, or until
-    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, without the caller's task-local
+    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the [carried](crate::Connect::carry) task-local
     /// values.
     ///
     /// A write waits for a running refresh, and a load of over a minute needs a longer
@@ -368,7 +368,7 @@ impl<K, T> KeyedCache<K, T> {
 
     /// Limits the total weight of the values, such as their size in bytes, as well as their number.
     /// `weigher` receives the key's text and the value once it is loaded. It runs in the load's task, which
-    /// can lack the caller's task-local values.
+    /// may have only the [carried](crate::Connect::carry) task-local values.
     ///
     /// A value that weighs more than `limit` is returned without being cached. One just under the
     /// limit evicts nearly all others, so have `weigher` refuse large values, as the example of

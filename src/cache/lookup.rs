@@ -128,6 +128,7 @@ impl<T> Core<T> {
     where
         F: Future<Output: Send> + Send + 'static,
     {
+        let run = self.locks.table().carried().scope(run);
         self.locks.session().tasks.runtime().spawn(run.in_current_span())
     }
 }

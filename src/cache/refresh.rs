@@ -174,13 +174,14 @@ impl<T: Send + Sync + 'static> Refresh<T> {
     fn spawn(self, load: Result<BoxedLoad<T>, Failure>) {
         let session = self.core.locks.session().clone();
         let lifecycle = session.shutdown.lifecycle().clone();
-        session.tasks.runtime().spawn(async move {
+        let carried = self.core.locks.table().carried();
+        session.tasks.runtime().spawn(carried.scope(async move {
             tokio::select! {
                 biased;
                 () = lifecycle.closed() => {}
                 () = self.run(load) => {}
             }
-        });
+        }));
     }
 
     async fn run(&self, load: Result<BoxedLoad<T>, Failure>) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::OnceCell;
+use tokio::task::LocalKey;
 
 use super::Client;
 use super::settings::{Options, PasswordSetting, Settings};
@@ -14,6 +15,7 @@ use crate::backend::Credentials;
 use crate::engine::{IdlePolicy, LockTable, Session, SessionConfig, handshake_in_background};
 use crate::error::ConnectError;
 use crate::protocol::{BackendError, Event, Feature, TicketInfo};
+use crate::runtime::CarriedKeys;
 
 /// A builder for a [`Client`], returned by [`Client::connect`]. Await it to connect.
 ///
@@ -56,6 +58,7 @@ use crate::protocol::{BackendError, Event, Feature, TicketInfo};
 pub struct Connect {
     pub(super) options: Options,
     idle_policy: IdlePolicy,
+    carried_keys: CarriedKeys,
 }
 
 impl Connect {
@@ -66,6 +69,7 @@ impl Connect {
                 ..Options::default()
             },
             idle_policy: IdlePolicy::Release,
+            carried_keys: CarriedKeys::default(),
         }
     }
 
@@ -140,7 +144,7 @@ impl Connect {
     #[doc(alias = "connect_lazy")]
     pub fn lazy(self) -> Result<Client, ConnectError> {
         let (required, settings) = (self.required_feature(), self.options.resolve()?);
-        let client = open(&settings, self.idle_policy, required)?;
+        let client = open(&settings, self.idle_policy, self.carried_keys, required)?;
         handshake_in_background(client.session(), settings.server(), required);
         Ok(client)
     }
@@ -295,6 +299,46 @@ impl Connect {
         self
     }
 
+    /// Copies a task-local value, such as a tenant, into the tasks in which the client runs your code. Call
+    /// it once for each key.
+    ///
+    /// Those tasks otherwise lack their caller's task-local values, so a pool's hook that reads the tenant
+    /// would run their queries as no tenant, or as an earlier one.
+    ///
+    /// | This code | Gets the value of |
+    /// |---|---|
+    /// | The load of `get_with` and `get_many_with`, on each kind of cache, and its weigher | The lookup that starts the load |
+    /// | A [refresh](crate::Cache::refresh_after) | The hit that starts it |
+    /// | The work of [`call_to_completion`](crate::Lock::call_to_completion) and [`with_blocking`](crate::Guard::with_blocking) | Its caller |
+    /// | The pool's hooks and an [`Adapter`](crate::sql::Adapter), when [`transaction`](crate::Lock::transaction) commits, rolls back, gets its connection after a hang-up, or looks up the outcome of a commit | Its caller |
+    /// | The job of a [`JobRunner`](crate::JobRunner) | The caller that has spawned the runner |
+    ///
+    /// If that caller has no value, neither has its work. The value does not reach a task that you or your
+    /// pool spawn, the `Drop` of a cached value, or the search for a fence that is not on the tenant's
+    /// `search_path`. It is cloned for each poll, so put a large one into an `Arc`.
+    ///
+    /// **Make the tenant part of each cache key**, because lookups of one key share its load and its value.
+    /// **Do not carry an open transaction**, because a load would cache its uncommitted changes.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// tokio::task_local! { static TENANT: i32; }
+    ///
+    /// let client = lockwright::Client::connect("memory://").carry(&TENANT).await?;
+    /// let write = client.lock("invoices").call_to_completion(async |_| anyhow::Ok(TENANT.get()));
+    /// assert_eq!(TENANT.scope(7, write).await?, 7);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "task_local", alias = "tenant")]
+    pub fn carry<V: Clone + Send + Sync + 'static>(mut self, key: &'static LocalKey<V>) -> Self {
+        self.carried_keys.add(key);
+        self
+    }
+
     /// Retains released locks in this client until another client waits for them.
     ///
     /// Acquiring a retained lock needs no round trip, which suits locks that one process acquires
@@ -346,7 +390,7 @@ impl Connect {
 
     async fn connect(self) -> Result<Client, ConnectError> {
         let (required, settings) = (self.required_feature(), self.options.resolve()?);
-        let client = open(&settings, self.idle_policy, required)?;
+        let client = open(&settings, self.idle_policy, self.carried_keys, required)?;
         let session = client.session();
         // A refusal can come from one host among several, or from a server that a host has named.
         let is_down = OnceCell::new();
@@ -386,6 +430,7 @@ impl Connect {
 fn open(
     settings: &Settings,
     idle_policy: IdlePolicy,
+    carried_keys: CarriedKeys,
     required: Option<Feature>,
 ) -> Result<Client, ConnectError> {
     settings.warnings.iter().for_each(crate::telemetry::duration_without_unit);
@@ -407,7 +452,9 @@ fn open(
     if let Some(feature) = required {
         session.capabilities().require(feature)?;
     }
-    Ok(Client::new(LockTable::new(session, idle_policy)))
+    let table = LockTable::new(session, idle_policy);
+    table.carried_keys.get_or_init(|| carried_keys);
+    Ok(Client::new(table))
 }
 
 /// Omits the URL and the providers, which can contain a password.

@@ -71,7 +71,7 @@ impl Guard {
     /// Use this in async code, and [`Lock::blocking_call`] in synchronous code.
     ///
     /// While `work` runs, the client's leases are renewed even if every worker thread is blocked. On its
-    /// own thread, `work` lacks the caller's task-local values.
+    /// own thread, `work` has only the [carried](crate::Connect::carry) task-local values.
     ///
     /// Blocking work cannot be interrupted when the lock is lost, so it should check
     /// [`Held::is_held`] or use the fencing token. It can re-enter the lock through
@@ -118,10 +118,10 @@ impl Guard {
         let runtime = self.session().tasks.runtime().clone();
         let standby = self.session().standby.start(self.session());
         // The closure owns the guards, so no cancellation can release a lock early.
-        let callers = CallStack::current().pin();
+        let (callers, carried) = (CallStack::current().pin(), self.carried());
         let scope = Scope::new(self, callers.stack());
         let blocking = runtime.spawn_blocking(move || {
-            let finish = scope.run_blocking(work);
+            let finish = carried.sync_scope(|| scope.run_blocking(work));
             drop((callers, standby));
             tokio::spawn(finish)
         });

@@ -17,7 +17,7 @@ use crate::engine::{
 };
 use crate::error::{LockError, LossReason, Lost, quote};
 use crate::protocol::{Feature, MAX_LEASE, Request};
-use crate::runtime::{join_all, with_timers};
+use crate::runtime::{Carried, join_all, with_timers};
 use crate::telemetry::{self, HoldSpan};
 
 /// One element per name. A single name needs no allocation.
@@ -413,6 +413,11 @@ impl Guard {
             first: self.parts[0].view(),
             multi: self.multi.as_deref(),
         }
+    }
+
+    /// Returns the caller's task-local values that the client carries into its tasks.
+    pub(crate) fn carried(&self) -> Carried {
+        self.entries[0].table().carried()
     }
 
     pub(crate) fn session(&self) -> &Arc<Session> {

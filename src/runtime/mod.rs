@@ -3,6 +3,7 @@
 //! An application task that blocks its worker must not stop a client. So a task that others depend
 //! on either runs on the [`background`] thread, or is started with [`spawn`].
 
+mod carry;
 mod exit;
 mod join;
 mod process_local;
@@ -18,6 +19,7 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::task::{JoinHandle, unconstrained};
 
+pub(crate) use self::carry::{Carried, CarriedKeys};
 pub(crate) use self::exit::{EXIT_TIMEOUT, ExitBudget};
 #[allow(unused_imports, reason = "only the Redis backends need `try_join_all`")]
 pub(crate) use self::join::{join_all, try_join_all};

@@ -4,6 +4,8 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tracing::{Instrument, Span};
 
+use crate::runtime::Carried;
+
 #[derive(Debug)]
 pub struct RollbackOnDrop<T: Send + 'static> {
     /// Taken by the commit or the rollback.
@@ -11,6 +13,7 @@ pub struct RollbackOnDrop<T: Send + 'static> {
     rollback: fn(T) -> BoxFuture<'static, ()>,
     runtime: Handle,
     span: Span,
+    carried: Carried,
 }
 
 impl<T: Send + 'static> RollbackOnDrop<T> {
@@ -20,6 +23,7 @@ impl<T: Send + 'static> RollbackOnDrop<T> {
             rollback,
             runtime: Handle::current(),
             span: Span::current(),
+            carried: Carried::current(),
         }
     }
 
@@ -42,8 +46,8 @@ impl<T: Send + 'static> Drop for RollbackOnDrop<T> {
         if let Some(open) = self.open.take() {
             // Called within the task, because a panic here could abort the process.
             let rollback = self.rollback;
-            self.runtime
-                .spawn(async move { rollback(open).await }.instrument(self.span.clone()));
+            let rollback = self.carried.clone().scope(async move { rollback(open).await });
+            self.runtime.spawn(rollback.instrument(self.span.clone()));
         }
     }
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 mod cache;
+mod carry;
 mod close;
 mod fail_fast;
 mod fair_lock;

@@ -29,6 +29,7 @@ use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::timing::WATCHDOG_INTERVAL;
 use crate::protocol::{Feature, Kind, RELAXED_RECHECK_INTERVAL};
+use crate::runtime::{Carried, CarriedKeys};
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use crate::telemetry::DeadlockLog;
@@ -64,6 +65,8 @@ pub struct LockTable {
     hasher: RandomState,
     volumes: Mutex<Weak<Volumes>>,
     pub(super) call_probes: CallProbes,
+    /// Set when the client is created.
+    pub carried_keys: OnceLock<CarriedKeys>,
 }
 
 /// Like its entry, it stores the hash, so that a name is hashed only once.
@@ -121,7 +124,13 @@ impl LockTable {
             hasher: RandomState::new(),
             volumes: Mutex::default(),
             call_probes: CallProbes::default(),
+            carried_keys: OnceLock::new(),
         })
+    }
+
+    /// Returns the caller's task-local values that the client carries into its tasks.
+    pub fn carried(&self) -> Carried {
+        self.carried_keys.get().map(CarriedKeys::capture).unwrap_or_default()
     }
 
     /// Returns the volume leases of this client's caches.

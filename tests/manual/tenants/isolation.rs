@@ -256,14 +256,15 @@ impl Case {
         create_tables(&servers.database, &["writing.md"]).await?;
         servers.database.batch_execute(SCHEMA).await?;
 
-        let client = Client::connect(servers.routed_redis_url()).lease(lease).await?;
+        let client =
+            Client::connect(servers.routed_redis_url()).lease(lease).carry(&TENANT).await?;
         let first = App::new(
             client,
             &servers.routed_database_url(),
             WithoutTenant::KeepPrevious,
             limit,
         )?;
-        let client = Client::connect(servers.redis.url()).await?;
+        let client = Client::connect(servers.redis.url()).carry(&TENANT).await?;
         let second = App::new(client, &servers.database_url, WithoutTenant::Clear, limit)?;
         Ok(Self {
             servers,

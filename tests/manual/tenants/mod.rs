@@ -43,9 +43,14 @@ mod writes;
 use std::sync::Arc;
 
 use anyhow::Result;
-use lockwright::{Held, KeyedCache, Lock, TupleKey};
+use lockwright::{KeyedCache, Lock, TupleKey};
+use sqlx::{PgConnection, query};
 
 tokio::task_local! { static TENANT: i32; }
 
-extracted!("docs/caching.md", get_as_tenant);
-extracted!("docs/writing.md", write_as_tenant);
+extracted!("docs/writing.md", apply_tenant);
+
+/// Begins a request: in the middleware, and in each task that the service spawns itself.
+fn begin_request<F: Future>(tenant: i32, work: F) -> impl Future<Output = F::Output> {
+    TENANT.scope(tenant, work)
+}

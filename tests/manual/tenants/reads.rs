@@ -117,8 +117,8 @@ async fn try_with_for(request: Request) -> Result<String> {
 
 async fn blocking_call(request: Request) -> Result<String> {
     let (tenant, lock) = (TENANT.get(), report_lock(&request));
-    let work = move |_| Handle::current().block_on(report(&request));
-    spawn_blocking(move || TENANT.sync_scope(tenant, || lock.blocking_call(work))).await?
+    let work = move |_| Handle::current().block_on(begin_request(tenant, report(&request)));
+    spawn_blocking(move || lock.blocking_call(work)).await?
 }
 
 async fn guard_call(request: Request) -> Result<String> {
@@ -138,8 +138,8 @@ async fn guard_run(request: Request) -> Result<String> {
 }
 
 async fn guard_with_blocking(request: Request) -> Result<String> {
-    let (tenant, guard) = (TENANT.get(), report_lock(&request).await?);
-    let work = move |_| TENANT.sync_scope(tenant, || Handle::current().block_on(report(&request)));
+    let guard = report_lock(&request).await?;
+    let work = move |_| Handle::current().block_on(report(&request));
     guard.with_blocking(work).await.map_err(LockError::from)?
 }
 
@@ -154,7 +154,7 @@ async fn owner_scope(request: Request) -> Result<String> {
 async fn call_path_scope(request: Request) -> Result<String> {
     let lock = report_lock(&request);
     lock.call(async |_| {
-        let work = TENANT.scope(TENANT.get(), async move { report(&request).await });
+        let work = begin_request(TENANT.get(), async move { report(&request).await });
         tokio::spawn(CallPath::current().scope(work)).await?
     })
     .await
@@ -164,7 +164,7 @@ async fn call_path_sync_scope(request: Request) -> Result<String> {
     let lock = report_lock(&request);
     lock.call(async |_| {
         let (tenant, path) = (TENANT.get(), CallPath::current());
-        let work = move || block_on(TENANT.scope(tenant, report(&request)));
+        let work = move || block_on(begin_request(tenant, report(&request)));
         spawn_blocking(move || path.sync_scope(work)).await?
     })
     .await
@@ -177,10 +177,8 @@ async fn load(request: Request) -> Result<String> {
 }
 
 async fn keyed_get_with(request: Request) -> Result<String> {
-    let lookup = get_as_tenant(&request.app.by_key, request.account, || {
-        load(request.clone())
-    });
-    Ok(lookup.await?.to_string())
+    let key = request.key();
+    Ok(request.app.by_key.get_with(&key, || load(request.clone())).await?.to_string())
 }
 
 async fn keyed_get(request: Request) -> Result<String> {
@@ -188,28 +186,24 @@ async fn keyed_get(request: Request) -> Result<String> {
 }
 
 async fn keyed_get_many_with(request: Request) -> Result<String> {
-    let (tenant, key) = (TENANT.get(), request.key());
+    let key = request.key();
     let load_all = |_| {
         let request = request.clone();
-        TENANT.scope(tenant, async move { Ok([(key, load(request).await?)]) })
+        async move { Ok([(key, load(request).await?)]) }
     };
     Ok(request.app.by_key.get_many_with([key], load_all).await?[&key].to_string())
 }
 
 /// Each hit starts a refresh, which outlives its request.
 async fn refresh(request: Request) -> Result<String> {
-    let Request { app, account, .. } = request;
+    let (key, Request { app, account, .. }) = (request.key(), request);
     let cache = app.by_key.clone().refresh_after(Duration::ZERO);
-    Ok(
-        get_as_tenant(&cache, account, || render(app.pool.clone(), account))
-            .await?
-            .to_string(),
-    )
+    Ok(cache.get_with(&key, || render(app.pool.clone(), account)).await?.to_string())
 }
 
 async fn text_get_with(request: Request) -> Result<String> {
-    let (tenant, key) = (TENANT.get(), request.key().to_string());
-    let load = || TENANT.scope(tenant, load(request.clone()));
+    let key = request.key().to_string();
+    let load = || load(request.clone());
     Ok(request.app.by_text.get_with(&key, load).await?.to_string())
 }
 
@@ -219,20 +213,17 @@ async fn text_get(request: Request) -> Result<String> {
 }
 
 async fn text_get_many_with(request: Request) -> Result<String> {
-    let (tenant, key) = (TENANT.get(), request.key().to_string());
+    let key = request.key().to_string();
     let load_all = |_| {
         let (request, key) = (request.clone(), key.clone());
-        TENANT.scope(tenant, async move { Ok([(key, load(request).await?)]) })
+        async move { Ok([(key, load(request).await?)]) }
     };
     Ok(request.app.by_text.get_many_with([key.clone()], load_all).await?[&key].to_string())
 }
 
 async fn single_get_with(request: Request) -> Result<String> {
-    let (tenant, single) = (TENANT.get(), &request.app.singles[&request.key().0]);
-    Ok(single
-        .get_with(|| TENANT.scope(tenant, load(request.clone())))
-        .await?
-        .to_string())
+    let single = &request.app.singles[&request.key().0];
+    Ok(single.get_with(|| load(request.clone())).await?.to_string())
 }
 
 async fn single_get(request: Request) -> Result<String> {
@@ -246,7 +237,7 @@ async fn load_within_call(request: Request) -> Result<String> {
 
 type Job = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send>;
 
-/// Returns the first report of a runner. Its job carries the tenant and the span into the runner's task.
+/// Returns the first report of a runner. Its job carries the span into the runner's task.
 async fn first_run(
     request: Request,
     start: impl FnOnce(Lock, Job) -> Result<JobRunner, LockError>,
@@ -257,7 +248,7 @@ async fn first_run(
     let job = move || {
         let (request, sender) = (request.clone(), sender.clone());
         let run = async move { Ok(sender.send(report(&request).await)?) };
-        TENANT.scope(tenant, run).instrument(span.clone()).boxed()
+        run.instrument(span.clone()).boxed()
     };
     let runner = start(lock, Box::new(job))?;
     let report = reports.recv().await.expect("the runner has a sender");

@@ -12,8 +12,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use lockwright::sql::FencedPool;
 use lockwright::{Cache, Cached, Client, LoadError, LockError};
+use sqlx::PgPool;
 use sqlx::postgres::PgPoolOptions;
-use sqlx::{PgConnection, PgPool, query};
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, info_span, span};
 
@@ -87,13 +87,12 @@ impl App {
     ) -> Result<Self> {
         let pool = PgPoolOptions::new()
             .max_connections(4)
-            .after_connect(move |connection, _| Box::pin(apply_tenant(connection, hooks)))
+            .after_connect(move |connection, _| Box::pin(run_hook(connection, hooks)))
             .before_acquire(move |connection, _| {
-                Box::pin(async move { apply_tenant(connection, hooks).await.map(|()| true) })
+                Box::pin(async move { run_hook(connection, hooks).await.map(|()| true) })
             })
             .connect_lazy(&database_url.replace("postgres@", "app@"))?;
-        let age = Duration::from_secs(300);
-        let cache = || client.cache("account", 100).max_age(age).max_idle(age);
+        let cache = || client.cache("account", 100);
         let keys = TENANTS.into_iter().flat_map(|tenant| ACCOUNTS.map(|id| (tenant, id)));
         let single = |key| {
             (
@@ -138,14 +137,11 @@ impl Request {
     }
 }
 
-async fn apply_tenant(connection: &mut PgConnection, hooks: WithoutTenant) -> sqlx::Result<()> {
-    let tenant = match (TENANT.try_with(i32::to_string), hooks) {
-        (Ok(tenant), _) => tenant,
-        (Err(_), WithoutTenant::Clear) => String::new(),
-        (Err(_), WithoutTenant::KeepPrevious) => return Ok(()),
-    };
-    let set = query("SELECT set_config('app.tenant', $1, false)").bind(tenant);
-    set.execute(connection).await.map(drop)
+async fn run_hook(connection: &mut PgConnection, hooks: WithoutTenant) -> sqlx::Result<()> {
+    match (TENANT.try_get(), hooks) {
+        (Err(_), WithoutTenant::KeepPrevious) => Ok(()),
+        _ => apply_tenant(connection).await,
+    }
 }
 
 async fn authenticate(
@@ -159,7 +155,7 @@ async fn authenticate(
     };
     let _running = app.handlers.token();
     let span = info_span!("request", tenant, path = request.uri().path());
-    TENANT.scope(tenant, next.run(request)).instrument(span).await
+    begin_request(tenant, next.run(request)).instrument(span).await
 }
 
 async fn show(

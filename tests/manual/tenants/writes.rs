@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Ok, ensure};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use sqlx::{PgConnection, query, query_as};
+use sqlx::{query, query_as};
 use tracing::Instrument;
 
 use super::service::{BUFFER_BYTES, Request};
@@ -103,12 +103,11 @@ async fn charge(request: Request) -> Result<()> {
 }
 
 async fn to_completion(request: Request) -> Result<()> {
-    write_as_tenant(&key_lock(&request), |_| charge(request)).await
+    key_lock(&request).call_to_completion(|_| charge(request)).await
 }
 
 async fn guard_to_completion(request: Request) -> Result<()> {
-    let (tenant, guard) = (TENANT.get(), key_lock(&request).await?);
-    guard.call_to_completion(|_| TENANT.scope(tenant, charge(request))).await
+    key_lock(&request).await?.call_to_completion(|_| charge(request)).await
 }
 
 /// Each request has a later slot than the one before.
@@ -119,5 +118,5 @@ async fn once(request: Request) -> Result<()> {
 }
 
 async fn in_task(request: Request) -> Result<()> {
-    tokio::spawn(TENANT.scope(TENANT.get(), charge(request)).in_current_span()).await?
+    tokio::spawn(begin_request(TENANT.get(), charge(request)).in_current_span()).await?
 }

@@ -9,6 +9,9 @@ use futures_util::future::BoxFuture;
 
 extracted!("docs/writing.md", rs_blocks);
 
+// The service in `tenants` tests this hook.
+const _: () = _ = apply_tenant;
+
 async fn add_to_manifest(_: &mut PgConnection, id: i64) -> Result<()> {
     crate::parcel::run_step(id).await
 }

@@ -23,6 +23,7 @@ fn _functions() {
     let _: fn(Connect, fn() -> String) -> Connect = Connect::password;
     let _: fn(Connect, u8) -> Connect = Connect::replicas;
     let _: fn(Connect) -> Connect = Connect::keep_free;
+    let _: fn(Connect, &'static tokio::task::LocalKey<String>) -> Connect = Connect::carry;
     let _: fn(Connect) -> Result<Client, ConnectError> = Connect::lazy;
     let _: fn(Connect, u32) -> Connect = Connect::min_cache_window;
 
