@@ -21,7 +21,7 @@ use crate::locks::{Guard, Lock};
 use crate::protocol::{Kind, generation};
 use crate::sync::MutexExt;
 
-/// Announcing this many keys takes a few milliseconds, and fits into ZooKeeper's limit on nodes.
+/// A clearing reloads every value in use, so this is as high as a short transaction can afford.
 const MAX_KEYS_PER_CACHE: usize = 500;
 
 /// What a transaction shares with its work.
