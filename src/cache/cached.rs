@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::core::{Core, Locks};
+use super::entries::core::{Core, Locks};
+use super::entries::options::Options;
 use super::error::LoadError;
-use super::options::Options;
 use crate::engine::{CallStack, LockEntry};
 use crate::error::LockError;
 use crate::locks::{Lock, RwLock};

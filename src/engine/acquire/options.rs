@@ -18,7 +18,7 @@
 //! |---|---|---|
 //! | Add the public method. For each name, it must call `configure` | `Lock::lease`, `Lock::timeout` | [`locks/modifiers.rs`](../../locks/modifiers.rs) |
 //! | Act on it during the wait, or during the hold | `Lock::acquire_within`, `Lock::start_deadline` | [`locks/lock.rs`](../../locks/lock.rs) |
-//! | Offer it for a cache's locks, if it suits them | `Options::apply` | [`cache/options.rs`](../../cache/options.rs) |
+//! | Offer it for a cache's locks, if it suits them | `Options::apply` | [`entries/options.rs`](../../cache/entries/options.rs) |
 //! | Decide whether a second hold inherits it, as after a downgrade | `OwnedTicket::duplicate` | [`lease/owned/keep.rs`](../lease/owned/keep.rs) |
 //!
 //! Read an option of each name through `Lock::members`, or in `Acquire`, and test it in a `Lock::all` of

@@ -3,21 +3,17 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
-use super::core::Core;
-use super::flight::{self, FlightLeader, Loaded, Outcome, SharedError, Started};
-use super::load::LoadScope;
-use super::options::Options;
-use super::read_lock::Protection;
+use super::load::{LoadScope, PerKey};
+use crate::cache::entries::core::Core;
+use crate::cache::entries::flight::{self, FlightLeader, Loaded, Outcome, SharedError, Started};
+use crate::cache::entries::options::Options;
+use crate::cache::entries::protection::Protection;
 use crate::engine::Load;
 use crate::engine::cache_timing::WRITER_HEAD_START;
 use crate::error::LockError;
 use crate::runtime::with_timers;
-
-/// One element for each key of a load, in the order of the keys.
-pub type PerKey<T> = SmallVec<[T; 1]>;
 
 /// What a load has found. A key without a value is not cached.
 pub type Values<T> = PerKey<Option<Arc<T>>>;

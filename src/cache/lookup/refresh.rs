@@ -10,13 +10,12 @@
 //!
 //! A refresh has no flight. A lookup that cannot use the old entry confirms it or loads for itself,
 //! and so never waits for a refresh or receives its error. A value that its refreshes fail to replace
-//! has a [`Backoff`], which spaces them out.
+//! has a [`Backoff`](crate::cache::entries::refreshes::Backoff), which spaces them out.
 
-use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::ptr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -24,49 +23,26 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::core::{Core, LockSource};
-use super::job::{PerKey, Values};
-use super::load::LoadScope;
+use super::job::Values;
+use super::load::{LoadScope, PerKey};
 use super::many::MAX_CONCURRENT_ATTEMPTS;
-use super::metrics::Refreshed;
-use super::options::Options;
-use super::read_lock::{Protection, ReadLock};
-use super::store::Entry;
+use super::read_lock::ReadLock;
+use crate::cache::entries::core::{Core, LockSource};
+use crate::cache::entries::metrics::Refreshed;
+use crate::cache::entries::options::Options;
+use crate::cache::entries::protection::Protection;
+use crate::cache::entries::store::Entry;
 use crate::engine::cache_timing::{SLOW_LOAD, WRITER_HEAD_START};
 use crate::engine::{CallStack, Load, Ticket, Validity};
 use crate::error::LockError;
 use crate::runtime::with_timers;
 use crate::sync::MutexExt;
-use crate::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use crate::telemetry::RefreshLog;
 
 /// How many refreshes one cache runs at once. A batch of keys counts as one.
 const MAX_RUNNING: usize = 32;
 
 /// How many of them may be retries, so that keys whose loads always hang leave room for the others.
 const MAX_RETRIES: usize = MAX_RUNNING / 2;
-
-/// The bits of a [`Backoff`] that count its attempts.
-const ATTEMPT_BITS: u32 = 3;
-const ATTEMPT_MASK: u32 = (1 << ATTEMPT_BITS) - 1;
-
-/// The longest pause of a [`Backoff`] is 31 s.
-const MAX_DOUBLINGS: u32 = 5;
-
-/// The refreshes of one cache.
-#[derive(Default)]
-pub struct Refreshes {
-    state: Mutex<State>,
-    log: RefreshLog,
-}
-
-#[derive(Default)]
-struct State {
-    running: usize,
-    retries: usize,
-    /// The locks of the keys that are being refreshed.
-    claimed: HashSet<Arc<str>>,
-}
 
 /// The right to refresh some keys, until it is dropped.
 struct Refresh<T> {
@@ -304,28 +280,4 @@ fn is_closing<T>(core: &Core<T>) -> bool {
 
 async fn pause(length: Duration) {
     with_timers(pin!(async { sleep(length).await })).await;
-}
-
-/// Spaces out the refreshes of a value that they fail to replace.
-///
-/// The low bits count the attempts. The others are the value's age in seconds from which the next is
-/// allowed. Four bytes fit into an entry's padding, so a cache without refreshes pays nothing.
-#[derive(Default)]
-pub struct Backoff(AtomicU32);
-
-impl Backoff {
-    pub fn is_over(&self, age: Duration) -> bool {
-        age.as_secs() >= u64::from(self.0.load(Relaxed) >> ATTEMPT_BITS)
-    }
-
-    pub fn has_attempts(&self) -> bool {
-        self.0.load(Relaxed) != 0
-    }
-
-    /// Records an attempt that has ended at `age`. The pauses are 0, 1, 3, 7, 15 and then 31 s.
-    pub fn extend(&self, age: Duration) {
-        let attempts = (self.0.load(Relaxed) & ATTEMPT_MASK).min(MAX_DOUBLINGS);
-        let next = (age.as_secs() + (1 << attempts) - 1).min((u32::MAX >> ATTEMPT_BITS).into());
-        self.0.store(((next as u32) << ATTEMPT_BITS) | (attempts + 1), Relaxed);
-    }
 }

@@ -6,16 +6,20 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::future::{BoxFuture, join};
+use smallvec::SmallVec;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::core::LockSource;
-use super::job::PerKey;
-use super::options::Options;
-use super::read_lock::{Protection, ReadLock};
+use super::read_lock::ReadLock;
+use crate::cache::entries::core::LockSource;
+use crate::cache::entries::options::Options;
+use crate::cache::entries::protection::Protection;
 use crate::engine::cache_timing::{LOAD_CHECK_INTERVAL, SLOW_LOAD};
 use crate::engine::{Call, CallKind, CallStack, GuardView, Load, send_heartbeats};
 use crate::error::{LockError, TimeoutCause};
 use crate::runtime::{join_all, with_timers};
+
+/// One element for each key of a load, in the order of the keys.
+pub type PerKey<T> = SmallVec<[T; 1]>;
 
 /// The fields are dropped in this order, so that no callee mistakes the end of a guard for a loss.
 pub struct LoadScope {

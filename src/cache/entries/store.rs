@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::eviction::{Displaced, Queues, Usage};
-use super::refresh::Backoff;
+use super::refreshes::Backoff;
 use crate::engine::{CachedRead, Generation};
 use crate::protocol::signal::stable_hash;
 use crate::sync::{MutexExt, RwLockExt};

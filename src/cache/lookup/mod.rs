@@ -2,6 +2,28 @@
 //!
 //! On a miss, the caller itself acquires the read lock and starts the load, so the function that
 //! starts it can borrow. Only the load's future moves to a task, where the caller cannot cancel it.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`many`] | `get_many_with` |
+//! | [`miss`] | Leads or follows the load of a missing value |
+//! | [`access`] | Gets a leader its read lock, or revalidates the entry |
+//! | [`follow`] | Waits for another caller's load, and takes over if that is stuck |
+//! | [`limits`] | Bounds every wait of a lookup |
+//! | [`job`] | Runs a load, and caches and shares its result |
+//! | [`load`] | Makes a load a callee of its read lock, and restores that lock or cancels the load |
+//! | [`read_lock`] | Acquires the read lock of a load, under a volume lease if it can |
+//! | [`refresh`] | Reloads old values in the background, and backs off if that fails |
+
+mod access;
+mod follow;
+mod job;
+mod limits;
+mod load;
+mod many;
+mod miss;
+mod read_lock;
+mod refresh;
 
 use std::convert::Infallible;
 use std::panic;
@@ -14,12 +36,12 @@ use smallvec::smallvec;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
-use super::core::Core;
-use super::error::LoadError;
-use super::flight::{FlightLeader, SharedError};
-use super::job::{LoadJob, Values};
-use super::miss::{Miss, Next};
-use super::options::Options;
+use self::job::{LoadJob, Values};
+use self::miss::{Miss, Next};
+use crate::cache::entries::core::Core;
+use crate::cache::entries::flight::{FlightLeader, SharedError};
+use crate::cache::entries::options::Options;
+use crate::cache::error::LoadError;
 use crate::engine::CallStack;
 use crate::error::LockError;
 use crate::locks::work::{boxed, take};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::flight::{Flight, FlightLeader, LeaderState, Outcome, Started};
 use super::limits::{GiveUp, LookupLimits};
 use super::miss::Miss;
+use crate::cache::entries::flight::{Flight, FlightLeader, LeaderState, Outcome, Started};
 use crate::engine::cache_timing::{INDIRECT_CYCLE_TIME, LOAD_CHECK_INTERVAL, MIN_SHARED_TIME};
 use crate::engine::{Awaited, CallStack, GuardView};
 use crate::runtime::with_timers;

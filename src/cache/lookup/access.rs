@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::flight::{FlightLeader, Loaded};
 use super::miss::Miss;
-use super::read_lock::{Protection, priority};
+use super::read_lock::priority;
+use crate::cache::entries::flight::{FlightLeader, Loaded};
+use crate::cache::entries::protection::Protection;
 use crate::engine::Validity;
 use crate::error::LockError;
 

@@ -11,8 +11,8 @@ use super::flight::{FlightLeader, Flights, Loaded};
 use super::idle::IdleExpiry;
 use super::metrics::{Metrics, Removal};
 use super::options::Options;
-use super::read_lock::Protection;
-use super::refresh::Refreshes;
+use super::protection::Protection;
+use super::refreshes::Refreshes;
 use super::store::{Entry, Store};
 use super::weigher::Weigher;
 use crate::engine::{

@@ -6,8 +6,9 @@ use futures_util::future::BoxFuture;
 use smallvec::smallvec;
 use tokio::time::{Instant, sleep};
 
-use super::core::{LockSource, Locks};
-use super::options::Options;
+use crate::cache::entries::core::{LockSource, Locks};
+use crate::cache::entries::options::Options;
+use crate::cache::entries::protection::Protection;
 use crate::engine::{
     Acquire, CacheLease, CallStack, Claim, Covered, CoveredRead, Generation, GuardPart, GuardView,
     LockEntry, LockOptions, OwnedTicket, Priority, RETRY_DELAY, is_unbroken,
@@ -19,29 +20,11 @@ use crate::owner::Owner;
 use crate::protocol::timing::COVERED_LEASE;
 use crate::protocol::{BackendError, Feature, Kind};
 
-/// A key's read lock, and the generation that its value would be cached in.
-pub struct Protection {
-    pub guard: Guard,
-    /// `None` if the value cannot be cached.
-    pub generation: Option<Generation>,
-}
-
 /// The read lock of one key, with the options of one handle.
 pub struct ReadLock<'a> {
     pub source: LockSource<'a>,
     pub options: &'a Options,
     pub entry: &'a Arc<LockEntry>,
-}
-
-impl Protection {
-    pub fn read(&self) -> &GuardView {
-        self.guard.parts[0].view()
-    }
-
-    /// Returns `false` if either hold has ended, for example while the caller was not polled.
-    pub fn is_intact(&self) -> bool {
-        self.guard.is_held() && self.generation.as_ref().is_some_and(Generation::is_current)
-    }
 }
 
 impl ReadLock<'_> {

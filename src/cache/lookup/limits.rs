@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::options::Options;
+use crate::cache::entries::options::Options;
 use crate::engine::cache_timing::{MIN_SHARED_TIME, SLOW_LOAD};
 use crate::engine::{CallStack, Session};
 use crate::locks::lock::MAX_WAIT;

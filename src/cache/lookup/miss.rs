@@ -6,13 +6,16 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::access::Access;
-use super::core::{Core, Locks};
-use super::flight::{self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError};
 use super::follow::{FollowResult, Follower};
 use super::job::LoadKey;
 use super::limits::{GiveUp, LookupLimits};
-use super::options::Options;
-use super::read_lock::{Protection, ReadLock};
+use super::read_lock::ReadLock;
+use crate::cache::entries::core::{Core, Locks};
+use crate::cache::entries::flight::{
+    self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError,
+};
+use crate::cache::entries::options::Options;
+use crate::cache::entries::protection::Protection;
 use crate::engine::{CallStack, Load, LockEntry};
 use crate::error::{LockError, TimeoutCause};
 use crate::locks::Lock;
