@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, TryStreamExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::invalidate::{Holder, Invalidations, Key};
 use crate::engine::cache_timing::{POLL_INTERVAL, load_limit, lookup_timeout};
@@ -63,6 +63,7 @@ struct Writer {
 pub struct Patience {
     /// The key with the longest lease, which bounds its loads.
     key: Key,
+    key_count: usize,
     committed_at: Instant,
 }
 
@@ -135,6 +136,7 @@ impl Announcement {
     pub fn patience(&self) -> Option<Patience> {
         Some(Patience {
             key: self.keys().max_by_key(|key| key.lease)?.clone(),
+            key_count: self.keys.len() + self.written.len(),
             committed_at: Instant::now(),
         })
     }
@@ -227,20 +229,26 @@ impl Writer {
 }
 
 impl Patience {
-    /// Returns whether `invalidations` have completed in time.
+    /// Waits for the `invalidations` of the transaction under `lock`, and logs it if they outlast that wait.
     ///
     /// An outage ends the wait only once every load from before the commit has been cancelled for its
     /// writer, and the lease of every cache that has missed the announcement has ended.
-    pub async fn wait_for(self, invalidations: impl Future<Output = ()>) -> bool {
-        let Self { key, committed_at } = self;
+    pub async fn wait_for(self, lock: &str, invalidations: impl Future<Output = ()>) {
+        let Self {
+            key,
+            key_count,
+            committed_at,
+        } = self;
         let outage = async {
             sleep_until(committed_at + load_limit(key.lease) + MARGIN).await;
             key.session().link.while_reachable(&key.entry.name, pending::<()>()).await
         };
         tokio::select! {
             biased;
-            result = timeout_at(committed_at + lookup_timeout(key.lease), invalidations) => result.is_ok(),
-            _ = outage => false,
+            () = invalidations => return,
+            _ = outage => {}
+            () = sleep_until(committed_at + lookup_timeout(key.lease)) => {}
         }
+        telemetry::invalidations_outlast_transaction(lock, key_count);
     }
 }

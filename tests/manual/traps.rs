@@ -75,7 +75,7 @@ async fn first_deployment_of_a_cache_is_stale_until_it_is_cleared() -> Result<()
     let get = async |row: u32| Ok(*prices.get_with("boots", || async move { Ok(row) }).await?);
     assert_eq!(get(80).await?, 80);
     // An old process changes the row without the lock.
-    sleep(3600 * SECOND).await;
+    sleep(290 * SECOND).await;
     assert_eq!(get(95).await?, 80);
     operator.cache::<u32>("prices", 1).clear_everywhere().await?;
     assert_eq!(get(95).await?, 95);

@@ -207,13 +207,13 @@ async fn work_keeps_its_rules_for_locks_and_caches() -> TestResult {
 async fn late_and_abandoned_invalidations_keep_their_log_fields() -> TestResult {
     let (database, _collecting) = (Database::start().await?, logs::collect());
     let client = Client::connect("memory://?unavailable_after=1s").await?;
-    let write = client.lock("jobs").transaction(&database.pool, async |_| {
-        client.cache::<u8>("prices", 8).invalidate_everywhere("ink").await?;
+    let key = client.cache::<u8>("prices", 8).write("ink").lease(Duration::from_secs(5));
+    let write = key.transaction(&database.pool, async |_| {
         client.faults()?.start_outage();
         TestResult::Ok(())
     });
     write.await?;
-    warning_with(&[TELEMETRY, r#" lock="jobs""#, " count=1"]).await;
+    warning_with(&[TELEMETRY, r#" lock="prices:ink""#, " count=1"]).await;
     client.close().await;
     warning_with(&[TELEMETRY, r#" lock="prices:ink""#, " count=1", " failure="]).await;
     Ok(())

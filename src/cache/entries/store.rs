@@ -272,7 +272,7 @@ mod tests {
     /// The weight and the backoff fill what would be padding.
     #[test]
     fn optional_features_do_not_enlarge_an_entry() {
-        let essential = size_of::<(Arc<u8>, CachedRead, Generation, Instant)>();
+        let essential = size_of::<(Arc<u8>, CachedRead, Generation, [Instant; 2])>();
         assert_eq!(size_of::<Entry<u8>>(), essential + 24);
     }
 }

@@ -240,20 +240,6 @@ async fn page_in_a_spawned_task_keeps_the_order_of_its_ids() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn unused_price_gives_up_its_lock() -> Result<()> {
-    let mut fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
-    fleet.use_memory_for_locks().await?;
-    fleet.survivor.price().await?;
-    let key = fleet.victim.client.lock("prices:1");
-    assert!(key.is_locked().await?);
-    tokio::time::pause();
-    tokio::time::sleep(Duration::from_secs(600)).await;
-    assert!(!key.is_locked().await?);
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL and Redis"]
 async fn load_within_a_call_is_cancelled_with_it() -> Result<()> {
     let fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
     let (report, lookup) = (

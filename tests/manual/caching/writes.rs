@@ -13,7 +13,6 @@ use support::failover::{Failover, Route};
 use support::failures::{Failure, Network, run_each};
 use support::service::Service;
 use support::time::with_timeout;
-use tokio::time::{self, sleep};
 
 use super::example::{SCHEMA, Shop};
 use super::fleet::{AFTER_UPDATE, AT_COMMIT, CachedRow, Fleet, Host, POOL_SIZE, finish};
@@ -205,21 +204,19 @@ async fn write_on_the_old_primary_is_seen_once_its_writer_has_moved() -> Result<
     until("the new price", async || Ok(reader.price().await? == 120)).await
 }
 
-/// The locks are in memory, so that their leases follow the paused clock.
 ///
 /// Row of caching.md: A commit times out or loses its connection
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn commit_whose_connection_breaks_leaves_the_price_stale_until_max_age() -> Result<()> {
-    let mut fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
-    fleet.use_memory_for_locks().await?;
+async fn commit_whose_connection_breaks_is_invalidated_once_its_outcome_is_known() -> Result<()> {
+    let fleet = Fleet::<Shop>::start(Servers::start().await?).await?;
     connection_breaks_during_commit(&fleet).await?;
 
-    time::pause();
-    sleep(Duration::from_secs(300)).await;
-    time::resume();
-    assert_eq!(fleet.survivor.price().await?, 120);
-    Ok(())
+    fleet.servers.network.heal();
+    until("the new price", async || {
+        Ok(fleet.survivor.price().await? == 120)
+    })
+    .await
 }
 
 #[tokio::test]

@@ -119,7 +119,7 @@ async fn outage_fails_writes_but_not_reads() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn invalidation_within_the_work_outlasts_an_outage() -> Result<()> {
+async fn outage_rolls_back_a_write_that_invalidates() -> Result<()> {
     let mut fleet = start().await?;
     let network = fleet.route_only_locks().await?;
     let Stock { counts, pool } = &fleet.victim.shop;
@@ -128,14 +128,10 @@ async fn invalidation_within_the_work_outlasts_an_outage() -> Result<()> {
         network.kill();
         anyhow::Ok(counts.invalidate_everywhere(&key()).await?)
     });
-    finish("the write", write).await?;
-    assert_eq!(fleet.stored_price().await?, 120);
-    network.heal();
-    // Sooner than `max_idle` or `max_age` could drop the value.
-    until("the new count", async || {
-        Ok(fleet.survivor.price().await? == 120)
-    })
-    .await
+    let error = finish("the write", write).await.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::Unavailable(_)), "{error}");
+    assert_eq!(fleet.stored_price().await?, 100);
+    Ok(())
 }
 
 #[tokio::test]

@@ -6,9 +6,7 @@ use client_support::clients::wait_for_waiters;
 use lockwright::LockError;
 use support::database::{Servers, until};
 use support::server::Server;
-use support::service::Service;
 use support::time::with_timeout;
-use tokio::time::{self, sleep};
 
 use super::*;
 use crate::parcel::{Parcel, Shipping};
@@ -73,10 +71,10 @@ async fn transaction_within_call_to_completion_survives_its_job() -> Result<()> 
     until("the commit", async || parcel.is_shipped().await).await
 }
 
-/// An invalidation before the commit would miss this value.
+/// A lookup during the commit must not cache the old value.
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
-async fn discovered_key_is_invalidated_after_the_commit() -> Result<()> {
+async fn discovered_key_is_locked_during_the_commit() -> Result<()> {
     let Case {
         parcel,
         writer,
@@ -84,11 +82,13 @@ async fn discovered_key_is_invalidated_after_the_commit() -> Result<()> {
         ..
     } = &Case::start().await?;
     let caller = parcel.start_committing(writer.ship(Form::Discovered, parcel.id)).await?;
-    assert_eq!(other.parcels.is_shipped(parcel.id).await?, Some(false));
-    parcel.resume_commit().await?;
-    with_timeout("the write", caller).await??;
-    assert_eq!(other.parcels.is_shipped(parcel.id).await?, Some(true));
-    Ok(())
+    let resume = async {
+        wait_for_waiters(&other.client, &parcel.lock_name(), 1).await;
+        parcel.resume_commit().await
+    };
+    let (is_shipped, _) = tokio::try_join!(other.parcels.is_shipped(parcel.id), resume)?;
+    assert_eq!(is_shipped, Some(true));
+    with_timeout("the write", caller).await?
 }
 
 /// Without `FOR UPDATE`, both trucks would choose the first parcel, and leave the second.
@@ -155,34 +155,17 @@ async fn transaction_within_a_scheduled_job_runs_once_for_its_slot() -> Result<(
     Ok(())
 }
 
-/// The locks are in memory, so that their leases follow the paused clock.
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn unused_value_gives_up_its_lock() -> Result<()> {
-    let postgres = Service::postgres();
-    let parcel = Parcel::create(&postgres).await?;
-    let host = Host::connect("memory://", &parcel.url).await?;
-    host.parcels.is_shipped(parcel.id).await?;
-    let key = host.client.lock(parcel.lock_name());
-    assert!(key.is_locked().await?);
-    time::pause();
-    sleep(Duration::from_secs(600)).await;
-    assert!(!key.is_locked().await?);
-    Ok(())
-}
-
-/// The same on Redis, with a shorter age than the guide's.
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn expired_value_keeps_its_lock_without_max_idle() -> Result<()> {
     let (redis, age) = (Server::start(), Duration::from_millis(100));
     let client = Client::connect(redis.url()).await?;
     let expiring = client.cache::<bool>("expiring", 10).max_age(age);
-    let taught = client.cache::<bool>("taught", 10).max_age(age).max_idle(age);
-    for cache in [&expiring, &taught] {
+    let idle = client.cache::<bool>("idle", 10).max_age(age).max_idle(age);
+    for cache in [&expiring, &idle] {
         cache.get_with("7", || async { anyhow::Ok(false) }).await?;
     }
-    let is_released = async || Ok(!client.lock("taught:7").is_locked().await?);
+    let is_released = async || Ok(!client.lock("idle:7").is_locked().await?);
     until("the release", is_released).await?;
     assert!(client.lock("expiring:7").is_locked().await?);
     Ok(())

@@ -158,21 +158,23 @@ async fn session_that_ends_in_its_commit_returns_the_error_of_sqlx() -> Result<(
     Ok(())
 }
 
-/// The remedy of the cache reference. The label is built again before the commit.
+/// The advice of the cache reference. The simulation has the races between the two keys.
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
-async fn derived_value_is_fresh_if_it_is_invalidated_after_the_transaction() -> Result<()> {
+async fn derived_value_is_fresh_if_one_transaction_invalidates_both_keys() -> Result<()> {
     let servers = Servers::start().await?;
     let parcel = Parcel::create_in(servers.database_url.clone()).await?;
     let writer = Host::connect(&servers.redis.url(), &parcel.url).await?;
     let reader = Host::connect(&servers.redis.url(), &parcel.url).await?;
     let labels = reader.client.cache::<String>("label", 10);
     let build = async || anyhow::Ok(format!("{:?}", reader.parcels.is_shipped(parcel.id).await?));
-    let caller = parcel.start_committing(writer.ship(Form::Discovered, parcel.id)).await?;
     assert_eq!(*labels.get("7", build()).await?, "Some(false)");
-    parcel.resume_commit().await?;
-    with_timeout("the write", caller).await??;
-    writer.client.cache::<String>("label", 10).invalidate_everywhere("7").await?;
+    let write = writer.client.lock("truck").transaction(&writer.parcels.pool, async |tx| {
+        writer.client.cache::<String>("label", 10).invalidate_everywhere("7").await?;
+        writer.parcels.shipped.invalidate_everywhere(&parcel.id).await?;
+        mark_shipped(tx, parcel.id).await
+    });
+    write.await?;
     assert_eq!(*labels.get("7", build()).await?, "Some(true)");
     Ok(())
 }

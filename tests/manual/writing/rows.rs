@@ -163,7 +163,7 @@ async fn broken_commit_keeps_the_lock_and_returns_its_outcome() -> Result<()> {
 /// Row of writing.md: A commit is slow, or its connection breaks
 #[tokio::test]
 #[ignore = "needs Redis and PostgreSQL"]
-async fn commit_that_outlasts_its_limit_is_unknown_and_can_leave_a_stale_value() -> Result<()> {
+async fn commit_that_outlasts_its_limit_is_unknown_and_is_invalidated_later() -> Result<()> {
     let case = Case::start(&Arc::new(Service::postgres()), Form::Cached, LONG_LEASE).await?;
     let (started, limit) = (Instant::now(), Duration::from_secs(16));
     let caller = case.parcel.start_committing(case.ship()).await?;
@@ -174,9 +174,7 @@ async fn commit_that_outlasts_its_limit_is_unknown_and_can_leave_a_stale_value()
     let look_up = || case.other.parcels.is_shipped(case.parcel.id);
     assert_eq!(look_up().await?, Some(false));
     case.parcel.resume_commit().await?;
-    until("the commit", async || case.parcel.is_shipped().await).await?;
-    assert_eq!(look_up().await?, Some(false));
-    Ok(())
+    until("the new value", async || Ok(look_up().await? == Some(true))).await
 }
 
 /// Row of writing.md: The caller hangs up

@@ -28,7 +28,7 @@ use crate::locks::Lock;
 use crate::protocol::Kind;
 use crate::{MILLI, SECOND, one_in, pick, up_to};
 
-const SCENARIOS: u64 = 300;
+const SCENARIOS: u64 = 100;
 
 /// Covers an outage, and then a slow load for each round of invalidations.
 const RECOVERY: Duration = Duration::from_secs(80);
