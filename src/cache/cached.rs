@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::core::{Core, Locks};
+use super::entries::core::{Core, Locks};
+use super::entries::options::Options;
 use super::error::LoadError;
-use super::options::Options;
 use crate::engine::{CallStack, LockEntry};
 use crate::error::LockError;
 use crate::locks::{Lock, RwLock};
@@ -39,8 +39,7 @@ use crate::runtime::with_timers;
 ///     Ok(80) // query the database
 /// }
 ///
-/// let max_age = std::time::Duration::from_secs(300); // in case a write is missed
-/// let price = client.rw_lock("price").cached().max_age(max_age);
+/// let price = client.rw_lock("price").cached();
 /// assert_eq!(*price.get_with(load_price).await?, 80); // miss
 /// assert_eq!(*price.get_with(load_price).await?, 80); // hit
 /// price.write().call_to_completion(|_| update_price()).await?; // in any process
@@ -73,8 +72,8 @@ impl<T> Cached<T> {
 
     /// Returns the cached value, or acquires the read lock and calls `load`.
     ///
-    /// Concurrent callers share one load, and its error. The load runs in a task of its own, without the
-    /// caller's task-local values. It can outlast its callers, so give it a timeout.
+    /// Concurrent callers share one load, and its error. The load runs in a task of its own, with only the
+    /// [carried](crate::Connect::carry) task-local values. It can outlast its callers, so give it a timeout.
     /// [`Cache::get_with`](crate::Cache::get_with) has the exact rules.
     ///
     /// # Errors
@@ -102,6 +101,7 @@ impl<T> Cached<T> {
     ///
     /// `call_to_completion` can return [`LockError::Interrupted`] although the change is committed, so
     /// check the data before repeating it.
+    #[doc(alias = "invalidate")]
     pub fn write(&self) -> Lock {
         self.options.apply(Lock::new(Kind::Write, [self.core.locks.entry(KEY)]))
     }
@@ -196,12 +196,13 @@ impl<T> Cached<T> {
     /// running load is not cached.
     ///
     /// To reach every process, change the data under [`write`](Self::write).
-    pub fn invalidate(&self) {
+    pub fn invalidate_locally(&self) {
         self.core.invalidate(KEY);
     }
 
     /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
-    /// that was made without the write lock.
+    /// that was made without the write lock. The default is five minutes, plus the age of
+    /// [`refresh_after`](Self::refresh_after) if that is set. `Duration::MAX` turns the limit off.
     #[must_use]
     #[doc(alias = "time_to_live")]
     pub fn max_age(mut self, age: Duration) -> Self {
@@ -211,7 +212,7 @@ impl<T> Cached<T> {
 
     /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
     /// in the background. The old value is served until that succeeds, or until
-    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, without the caller's task-local
+    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the [carried](crate::Connect::carry) task-local
     /// values.
     ///
     /// A write waits for a running refresh, and a load of over a minute needs a longer

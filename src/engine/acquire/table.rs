@@ -31,8 +31,9 @@ use crate::engine::session::ticket::Ticket;
 use crate::error::LockError;
 use crate::protocol::timing::WATCHDOG_INTERVAL;
 use crate::protocol::{Feature, Kind, RELAXED_RECHECK_INTERVAL};
+use crate::runtime::{Carried, CarriedKeys};
 use crate::sync::MutexExt;
-use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use crate::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use crate::telemetry::DeadlockLog;
 
 /// The task at the front of a local queue is polled at least once per recheck. After this long
@@ -68,8 +69,8 @@ pub struct LockTable {
     /// Whether each of the client's schedules has been stopped, by the name of its job.
     pub schedules: Mutex<BTreeMap<String, watch::Sender<bool>>>,
     pub(super) call_probes: CallProbes,
-    /// How many keys the client's database transactions have yet to invalidate.
-    pub deferred_invalidations: AtomicUsize,
+    /// Set when the client is created.
+    pub carried_keys: OnceLock<CarriedKeys>,
 }
 
 /// Like its entry, it stores the hash, so that a name is hashed only once.
@@ -128,8 +129,13 @@ impl LockTable {
             volumes: Mutex::default(),
             schedules: Mutex::default(),
             call_probes: CallProbes::default(),
-            deferred_invalidations: AtomicUsize::default(),
+            carried_keys: OnceLock::new(),
         })
+    }
+
+    /// Returns the caller's task-local values that the client carries into its tasks.
+    pub fn carried(&self) -> Carried {
+        self.carried_keys.get().map(CarriedKeys::capture).unwrap_or_default()
     }
 
     /// Returns the volume leases of this client's caches.

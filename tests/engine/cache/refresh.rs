@@ -117,7 +117,7 @@ async fn refreshes_are_counted() {
     hit(&cache, "0", &Counter::default(), failure);
     get_or(&cache, "1", 2).await;
     get_or(&cache, "2", 2).await;
-    cache.invalidate("2");
+    cache.invalidate_locally("2");
     sleep(SECOND).await;
     let text = recorder.handle().render();
     for outcome in ["loaded", "failed", "skipped"] {
@@ -144,6 +144,7 @@ async fn keys_that_age_together_have_a_bounded_number_of_refreshes() {
 #[tokio::test(start_paused = true)]
 async fn keys_that_always_hang_leave_room_for_others() {
     let ((cache, ..), loads) = (aged(101).await, Counter::default());
+    let cache = cache.max_age(HOUR);
     for _ in 0..400 {
         (0..100).for_each(|key| _ = hit(&cache, &key.to_string(), &loads, pending));
         get_or(&cache, "100", 2).await;
@@ -218,8 +219,8 @@ async fn removal_or_later_load_prevails_over_a_refresh() -> Result {
         get(&cache, "0", 2, 10 * SECOND).await?;
         sleep(SECOND).await;
         match case {
-            0 => cache.invalidate("0"),
-            1 => cache.clear(),
+            0 => cache.invalidate_locally("0"),
+            1 => cache.clear_locally(),
             2 => other.cache::<u32>("c", 1).clear_everywhere().await?,
             _ => assert_eq!(
                 timed(get_or(&cache.clone().max_age(SECOND), "0", 3)).await,
