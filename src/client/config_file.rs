@@ -111,7 +111,11 @@ pub struct Scalar(pub String);
 
 impl Scalar {
     pub fn duration<E: de::Error>(&self) -> Result<WrittenDuration, E> {
-        self.parse("duration", duration::EXPECTED, WrittenDuration::parse)
+        self.parse(
+            "duration",
+            duration::expected(&self.0),
+            WrittenDuration::parse,
+        )
     }
 
     fn parse<T, E: de::Error>(

@@ -9,9 +9,6 @@ use std::time::Duration;
 
 pub use units::InUnits;
 
-/// Ends the error message for an invalid duration.
-pub const EXPECTED: &str = "expected a duration such as 500ms or 1h30m (no space in a number)";
-
 /// Small enough to add to an `Instant`.
 const MAX_DURATION: Duration = Duration::from_secs(u32::MAX as u64 * 3600);
 const MAX_TEXT_LEN: usize = 128;
@@ -86,4 +83,16 @@ pub fn parse(text: &str) -> Option<Duration> {
         units::parse(text)
     };
     duration.filter(|duration| *duration <= MAX_DURATION)
+}
+
+/// Ends the error message for a `text` that [`parse`] has refused.
+pub fn expected(text: &str) -> &'static str {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let words = text.split_whitespace();
+    let mut pairs = words.clone().zip(words.skip(1));
+    if pairs.any(|(left, right)| left.ends_with(is_numeric) && right.starts_with(is_numeric)) {
+        "expected a duration such as 500ms or 1h30m (no space in a number)"
+    } else {
+        "expected a duration such as 500ms or 1h30m"
+    }
 }

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use humantime::DurationError;
 use serde_json::json;
 
-use super::{InUnits, MAX_DURATION, MAX_TEXT_LEN, parse};
+use super::{InUnits, MAX_DURATION, MAX_TEXT_LEN, expected, parse};
 use crate::Config;
 
 const CASES: usize = 50_000;
@@ -45,10 +45,10 @@ fn reference(text: &str) -> Reference {
         .split(|c: char| c.is_alphabetic() || c == '.')
         .any(|number| number.trim().trim_start_matches('0').len() > 10);
     let words = Vec::from_iter(text.split_whitespace());
-    let is_digit = |c: char| c.is_ascii_digit();
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let has_split_number = words
         .windows(2)
-        .any(|it| it[0].ends_with(is_digit) && it[1].starts_with(is_digit));
+        .any(|it| it[0].ends_with(is_numeric) && it[1].starts_with(is_numeric));
     if has_huge_number || has_split_number || text.contains('M') {
         return Reference::Rejected;
     }
@@ -121,11 +121,29 @@ fn every_text_keeps_its_value_or_stays_invalid() {
 }
 
 #[test]
-fn space_between_digits_is_refused() {
-    for text in ["1 30m", "1h 3 0m", "1.2 5s", "1\u{a0}000ms", "1 30"] {
+fn space_in_a_number_is_refused() {
+    for text in [
+        "1 30m",
+        "1h 3 0m",
+        "1.2 5s",
+        "1\u{a0}000ms",
+        "1 30",
+        "1. 5s",
+        "1 .5s",
+    ] {
         assert_eq!(parse(text), None, "{text}");
+        assert!(expected(text).contains("no space"), "{text}");
     }
     assert_eq!(parse("1 h 30 m"), Some(Duration::from_secs(5400)));
+    assert_eq!(parse("1m 1.5 s"), Some(Duration::from_millis(61_500)));
+}
+
+#[test]
+fn other_errors_do_not_mention_spaces() {
+    for text in ["1h30", "1,5h", "1:30", "1h 30", " 5 parsecs ", ""] {
+        assert_eq!(parse(text), None, "{text}");
+        assert!(!expected(text).contains("space"), "{text}");
+    }
 }
 
 #[test]

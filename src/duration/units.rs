@@ -87,6 +87,7 @@ pub fn parse(mut text: &str) -> Option<Duration> {
 impl Unit {
     /// Returns the nanoseconds in a decimal `number` of this unit, unless they would need rounding.
     fn times(&self, number: &str) -> Option<u128> {
+        let number = number.trim();
         let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
         let (whole, fraction) = (Digits::parse(whole)?, Digits::parse(fraction)?);
         let (numerator, denominator) = (fraction.value * self.nanos, fraction.scale?);
@@ -104,9 +105,8 @@ struct Digits {
 }
 
 impl Digits {
-    /// Unlike `humantime`, refuses whitespace between digits, which would make `1 30m` 130 minutes.
+    /// Unlike `humantime`, refuses whitespace in a number, which would make `1 30m` 130 minutes.
     fn parse(text: &str) -> Option<Self> {
-        let text = text.trim();
         if text.is_empty() || text.trim_start_matches('0').len() > MAX_NUMBER_LEN {
             return None;
         }

@@ -180,7 +180,7 @@ impl Url {
         WrittenDuration::parse(&text).map(Some).ok_or_else(|| {
             ConnectError::invalid(format!(
                 "invalid URL option `{name}`: {}",
-                duration::EXPECTED
+                duration::expected(&text)
             ))
         })
     }

@@ -1,7 +1,7 @@
 //! The global options that select the backend.
 
 use lockwright::cli_support::{
-    EXPECTED_DURATION, WrittenDuration, clean_url, namespace, unit_warnings,
+    WrittenDuration, clean_url, expected_duration, namespace, unit_warnings,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -73,7 +73,7 @@ fn check_namespace_variable(url: &str) -> Result<()> {
 }
 
 fn parse_lease(text: &str) -> Result<WrittenDuration, &'static str> {
-    WrittenDuration::parse(text).ok_or(EXPECTED_DURATION)
+    WrittenDuration::parse(text).ok_or_else(|| expected_duration(text))
 }
 
 /// Names the namespace that `url` selects, for a message that nothing was found there.

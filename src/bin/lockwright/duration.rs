@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use lockwright::cli_support::{EXPECTED_DURATION, parse_duration};
+use lockwright::cli_support::{expected_duration, parse_duration};
 
 /// Parses the library's syntax. clap adds the flag and the value to the error.
 pub fn parse(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or(EXPECTED_DURATION)
+    parse_duration(text).ok_or_else(|| expected_duration(text))
 }
 
 /// Formats the two largest units, such as `4m 13s`.
