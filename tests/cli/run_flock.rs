@@ -65,6 +65,10 @@ async fn ambiguous_forms_are_refused() -> Result {
             "cannot be used with",
         ),
         (&["-xs", "a", "echo"], "cannot be used with"),
+        (
+            &["--any", "build", "echo", "./job.sh"],
+            "--any needs a -- between",
+        ),
         (&[&redisson, "-x", "a", "echo"], "use --write"),
     ] {
         let outcome = run(&fixture, args).await?;

@@ -86,8 +86,9 @@ impl LockArgs {
                  write `{first} -- {second} ...`, or to lock every name, add --all-names)",
                 self.names.len()
             ),
-            _ if self.all_names && !flock::has_separator() => {
-                "--all-names needs a -- between the names and the command".to_owned()
+            _ if (self.any || self.all_names) && !flock::has_separator() => {
+                let flag = if self.any { "--any" } else { "--all-names" };
+                format!("{flag} needs a -- between the names and the command")
             }
             _ => return Ok(()),
         };
