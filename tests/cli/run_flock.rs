@@ -134,6 +134,21 @@ async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn refusal_lists_what_all_names_would_lock() -> Result {
+    let fixture = Fixture::new().await?;
+    for (names, list) in [
+        ("a echo host", r#""a", "echo", "host")"#),
+        ("a b c d e", r#""a", "b", "c", "d", "e")"#),
+        ("a b c d e f g", r#""a", "b", "c", "d", "e" and 2 more)"#),
+    ] {
+        let outcome = fixture.run(&format!("run {names} -- echo ran")).await?;
+        outcome.assert_error(125, &format!("add --all-names to lock {list}"));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn script_without_an_interpreter_line_runs_in_the_shell() -> Result {
     let fixture = Fixture::new().await?;
     let script = r#"echo "$LOCKWRIGHT_NAME|$1|$2"; exit 7"#;

@@ -23,6 +23,9 @@ const LONG_LEASE: Duration = Duration::from_secs(60 * 60);
 /// Limits how long naming the holder in an error message may delay the exit.
 const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How many names a usage error lists.
+const MAX_LISTED_NAMES: usize = 5;
+
 #[derive(clap::Args, Clone)]
 pub struct LockArgs {
     /// The lock's name. Several need --all-names or --any, and a -- before the command
@@ -83,8 +86,9 @@ impl LockArgs {
         let problem = match &self.names[..] {
             [first, second, ..] if !self.any && !self.all_names => format!(
                 "expected one name before the first --, got {} (to run {second:?} under the lock, \
-                 write `{first} -- {second} ...`, or to lock every name, add --all-names)",
-                self.names.len()
+                 write `{first} -- {second} ...`, or add --all-names to lock {})",
+                self.names.len(),
+                self.first_names()
             ),
             _ if (self.any || self.all_names) && !flock::has_separator() => {
                 let flag = if self.any { "--any" } else { "--all-names" };
@@ -221,9 +225,21 @@ impl LockArgs {
     }
 
     fn quoted_names(&self) -> String {
-        let quoted: Vec<_> = self.names.iter().map(|name| format!("{name:?}")).collect();
-        quoted.join(", ")
+        quote(&self.names)
     }
+
+    /// Quotes the first few names, and counts the rest.
+    fn first_names(&self) -> String {
+        match self.names.split_at_checked(MAX_LISTED_NAMES) {
+            Some((first, rest @ [_, ..])) => format!("{} and {} more", quote(first), rest.len()),
+            _ => self.quoted_names(),
+        }
+    }
+}
+
+fn quote(names: &[String]) -> String {
+    let quoted: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+    quoted.join(", ")
 }
 
 /// Returns the client's name and any label, such as `web-3 (invoice 42)`.
