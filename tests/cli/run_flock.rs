@@ -149,6 +149,29 @@ async fn refusal_lists_what_all_names_would_lock() -> Result {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn usage_error_explains_a_separator_in_the_command() -> Result {
+    let fixture = Fixture::new().await?;
+    for (args, has_tip) in [
+        ("run a echo -t host -- true", true),
+        ("--namespace n run a echo -t host -- true", true),
+        ("run a echo -w host -- true", true),
+        ("run -t a echo", false),
+        ("ls run -t -- true", false),
+    ] {
+        let outcome = fixture.run(args).await?;
+        let message = &outcome.assert_code(125).stderr;
+        assert_eq!(
+            message.contains("put another -- before it"),
+            has_tip,
+            "{args}: {message}"
+        );
+        assert!(!(has_tip && message.contains("'-- -t'")), "{message}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn script_without_an_interpreter_line_runs_in_the_shell() -> Result {
     let fixture = Fixture::new().await?;
     let script = r#"echo "$LOCKWRIGHT_NAME|$1|$2"; exit 7"#;

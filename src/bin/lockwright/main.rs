@@ -114,7 +114,11 @@ async fn main() -> ExitCode {
     let cli = match parse_arguments() {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
-            usage::report(error);
+            #[cfg(any(target_os = "linux", target_os = "android"))]
+            let tip = run::flock::separator_tip(Cli::command());
+            #[cfg(not(any(target_os = "linux", target_os = "android")))]
+            let tip = None;
+            usage::report(error, tip);
             return ExitCode::from(exit::ERROR);
         }
         // clap also reports --help and --version as errors.

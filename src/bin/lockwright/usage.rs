@@ -7,7 +7,8 @@ use crate::output;
 /// How much of an argument an error quotes.
 const MAX_QUOTED_CHARS: usize = 80;
 
-pub fn report(mut error: clap::Error) {
+/// Prints `error`. A `tip` replaces clap's advice on where to put a `--`.
+pub fn report(mut error: clap::Error, tip: Option<&str>) {
     for kind in [
         ContextKind::InvalidArg,
         ContextKind::InvalidSubcommand,
@@ -21,6 +22,10 @@ pub fn report(mut error: clap::Error) {
             // A tip would repeat the argument.
             error.remove(ContextKind::Suggested);
         }
+    }
+    if let Some(tip) = tip {
+        let tips = ContextValue::StyledStrs(vec![tip.to_owned().into()]);
+        error.insert(ContextKind::Suggested, tips);
     }
     // The message can quote a lock name.
     for line in error.to_string().lines() {

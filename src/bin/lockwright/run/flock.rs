@@ -23,6 +23,15 @@ pub fn adapt(cli: Command) -> Command {
     })
 }
 
+/// Returns advice for arguments that `cli` has refused, if they are for `run` and include a `--`.
+/// That may belong to the command, whose options were then taken for those of `run`.
+pub fn separator_tip(cli: Command) -> Option<&'static str> {
+    let matches = cli.ignore_errors(true).try_get_matches().ok()?;
+    (has_separator() && matches.subcommand_name() == Some("run")).then_some(
+        "if the command contains --, put another -- before it: run NAME -- ssh -t HOST -- COMMAND",
+    )
+}
+
 /// Returns the command that `-c` stands for.
 pub fn shell_command(script: &OsString) -> Vec<OsString> {
     let shell = std::env::var_os("SHELL").filter(|shell| !shell.is_empty());
