@@ -73,6 +73,9 @@ impl Signals {
     }
 
     /// Returns the latest signal that has asked the command to stop.
+    ///
+    /// If there has been none, waits up to [`DELIVERY_TIME`] for one. It consumes every signal that
+    /// it receives meanwhile, so call it only after the command has exited.
     pub async fn interruption(&mut self) -> Option<Signal> {
         let deadline = Instant::now() + DELIVERY_TIME;
         while self.interruption.is_none() && timeout_at(deadline, self.recv()).await.is_ok() {}
@@ -107,4 +110,34 @@ fn ignored_mask() -> Result<u64> {
         .find_map(|line| line.strip_prefix("SigIgn:"))
         .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stop_signal_interrupts_for_a_tenth_of_a_second() {
+        for (signal, millis, expected) in [
+            (Signal::TERM, 90, Some(Signal::TERM)),
+            (Signal::TERM, 110, None),
+            (Signal::USR1, 90, None),
+        ] {
+            let (sender, receiver) = unbounded_channel();
+            let mut signals = Signals {
+                receiver,
+                has_seen_sigterm: false,
+                interruption: None,
+            };
+            let send = async {
+                sleep(Duration::from_millis(millis)).await;
+                sender.send(signal).unwrap();
+            };
+            let (interruption, ()) = tokio::join!(signals.interruption(), send);
+            assert_eq!(interruption, expected, "{signal:?} after {millis} ms");
+            assert_eq!(signals.receiver.is_empty(), millis < 100);
+        }
+    }
 }
