@@ -7,9 +7,10 @@ use support::server::Server;
 use support::time::with_timeout;
 
 use crate::Result;
-use crate::harness::Fixture;
 use crate::harness::browser::Browser;
 use crate::harness::dashboard::Dashboard;
+use crate::harness::terminal::{CTRL_C, Terminal};
+use crate::harness::{Fixture, Outcome};
 
 /// Returns the body of a request that releases the only lock.
 async fn release_body(client: &Client) -> Result<String> {
@@ -102,10 +103,14 @@ async fn every_address_requires_the_token() -> Result {
 async fn environment_sets_a_fixed_token() -> Result {
     let server = Server::start();
     for (variable, query, status) in [
-        ("k3+y/w=", "token=k3+y/w=", 200),
-        ("\"k3+y/w=\"\n", "from=proxy&token=k3%2By%2Fw%3D", 200),
-        ("two words", "token=two+words", 200),
-        ("k3+y/w=", "token=k3", 401),
+        ("0123456789k3+y/w=", "token=0123456789k3+y/w=", 200),
+        (
+            "\"0123456789k3+y/w=\"\n",
+            "from=proxy&token=0123456789k3%2By%2Fw%3D",
+            200,
+        ),
+        ("exactly 16 chars", "token=exactly+16+chars", 200),
+        ("0123456789k3+y/w=", "token=0123456789k3", 401),
         (" \n", "token=", 401),
     ] {
         let mut command = Dashboard::command(&server.url(), "127.0.0.1:0");
@@ -113,7 +118,41 @@ async fn environment_sets_a_fixed_token() -> Result {
             Dashboard::start_with(command.env("LOCKWRIGHT_DASHBOARD_TOKEN", variable)).await?;
         let response = request(dashboard.port, &format!("GET /?{query}"), JSON, "").await?;
         assert_eq!(response.status, status, "{query} for {variable:?}");
-        assert_eq!(dashboard.get("/").await?.status, 200, "{variable:?}");
+        let is_random = variable.trim().is_empty();
+        assert_eq!(
+            dashboard.query().is_empty(),
+            !is_random,
+            "{}",
+            dashboard.process.line
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn fixed_token_is_printed_to_a_terminal() -> Result {
+    let fixture = Fixture::new().await?;
+    let script = r#"LOCKWRIGHT_DASHBOARD_TOKEN=0123456789abcdef+ exec "$PROGRAM" dashboard --listen 127.0.0.1:0"#;
+    let mut terminal = Terminal::start(&fixture, script)?;
+    terminal.wait_for("/?token=0123456789abcdef%2B").await?;
+    terminal.press(CTRL_C).await?;
+    terminal.wait_for("code ").await
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn short_fixed_token_is_refused() -> Result {
+    let fixture = Fixture::new().await?;
+    for token in ["0123456789abcde", "'0123456789abcde'\n", "éééééééé"] {
+        let mut command = fixture.command("dashboard --listen 127.0.0.1:0");
+        let outcome =
+            Outcome::of(command.env("LOCKWRIGHT_DASHBOARD_TOKEN", token).spawn()?).await?;
+        outcome.assert_error(125, "at least 16 characters");
+        assert!(
+            outcome.stdout.is_empty() && !outcome.stderr.contains(token),
+            "{outcome:?}"
+        );
     }
     Ok(())
 }

@@ -10,7 +10,10 @@ use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use crate::exit::{self, CliError, Result};
+
 const TOKEN_VARIABLE: &str = "LOCKWRIGHT_DASHBOARD_TOKEN";
+const MIN_TOKEN_CHARS: usize = 16;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 const LOGIN_PAGE: &str = include_str!("assets/login.html");
 /// The page loads no external resources and cannot be framed.
@@ -19,26 +22,39 @@ const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 
 
 /// The secret that the query string of each request must carry.
 #[derive(Clone)]
-pub struct Token(String);
+pub struct Token {
+    secret: String,
+    /// Whether the environment set it, so that it stays valid after a restart.
+    pub is_fixed: bool,
+}
 
 impl Token {
     /// Returns the token that the environment sets, or else a random one.
-    pub fn from_env() -> Self {
+    pub fn from_env() -> Result<Self> {
         let variable = std::env::var_os(TOKEN_VARIABLE).unwrap_or_default();
-        Self(match trim(&variable.to_string_lossy()) {
-            "" => uuid::Uuid::new_v4().to_string(),
-            fixed => fixed.to_owned(),
-        })
+        let (secret, is_fixed) = match trim(&variable.to_string_lossy()) {
+            "" => (uuid::Uuid::new_v4().to_string(), false),
+            short if short.chars().count() < MIN_TOKEN_CHARS => {
+                let message = format!(
+                    "{TOKEN_VARIABLE} must have at least {MIN_TOKEN_CHARS} characters (generate \
+                     one with `openssl rand -hex 16`)"
+                );
+                return Err(CliError::new(exit::ERROR, message));
+            }
+            fixed => (fixed.to_owned(), true),
+        };
+        Ok(Self { secret, is_fixed })
     }
 
     pub fn query(&self) -> String {
-        format!("token={}", utf8_percent_encode(&self.0, ESCAPED))
+        format!("token={}", utf8_percent_encode(&self.secret, ESCAPED))
     }
 
     /// A form sends a space as `+`, whereas a script leaves the `+` of a base64 token as it is.
     fn matches(&self, encoded: &str) -> bool {
         [encoded, &encoded.replace('+', " ")].iter().any(|text| {
-            equals_in_constant_time(trim(&percent_decode_str(text).decode_utf8_lossy()), &self.0)
+            let offered = percent_decode_str(text).decode_utf8_lossy();
+            equals_in_constant_time(trim(&offered), &self.secret)
         })
     }
 }

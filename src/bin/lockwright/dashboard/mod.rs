@@ -4,6 +4,7 @@
 //! browsers are open. The page, `assets/app.js`, only presents the server's analysis. Start reading
 //! at [`routes`].
 
+use std::io::{IsTerminal, stdout};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -36,7 +37,8 @@ const UNAVAILABLE_AFTER: Duration = Duration::from_secs(2);
 /// Serve a live web dashboard of holders, waiters and deadlocks
 ///
 /// Every request needs the access token in the printed URL. It changes on each start, unless you set
-/// LOCKWRIGHT_DASHBOARD_TOKEN to a long random text.
+/// LOCKWRIGHT_DASHBOARD_TOKEN to a random text of at least 16 characters. That token is printed only
+/// to a terminal.
 #[derive(clap::Args)]
 pub struct Dashboard {
     /// Address to listen on
@@ -49,6 +51,7 @@ pub struct Dashboard {
 
 impl Dashboard {
     pub async fn execute(self, url: &str) -> Result<exit::Code> {
+        let token = Token::from_env()?;
         let connect = lockwright::cli_support::inspecting(Client::connect(url));
         let client = connect.unavailable_after(UNAVAILABLE_AFTER).await?;
         let listener = TcpListener::bind(self.listen).await.map_err(|error| {
@@ -59,7 +62,6 @@ impl Dashboard {
             CliError::new(exit::ERROR, message)
         })?;
         let address = listener.local_addr()?;
-        let token = Token::from_env();
         output::stdout(&(page_url(address, &token) + "\n"));
 
         let router = routes::router(AppState {
@@ -87,7 +89,12 @@ fn page_url(address: SocketAddr, token: &Token) -> String {
     } else {
         address.to_string()
     };
-    format!("http://{host}/?{}", token.query())
+    // A service's output goes to a log, where a fixed token would stay valid.
+    if token.is_fixed && !stdout().is_terminal() {
+        format!("http://{host}/")
+    } else {
+        format!("http://{host}/?{}", token.query())
+    }
 }
 
 /// Strips the scheme, credentials and options from a backend URL.
