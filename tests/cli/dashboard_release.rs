@@ -113,6 +113,10 @@ async fn dialog_does_not_promise_the_lock_to_the_first_waiter() -> Result {
     let text = page.visible_text("#ask").await?;
     assert!(!text.contains("first"), "{text}");
     assert!(text.contains("It also holds b."), "{text}");
+    assert!(
+        text.contains("The next holder's work may overlap"),
+        "{text}"
+    );
     page.close().await
 }
 
@@ -132,6 +136,11 @@ async fn one_of_several_readers_can_be_released_alone() -> Result {
         "hung loses the lock now.The lock stays held by 1 other reader.",
     )
     .await?;
+    spawn(fixture.client.rw_lock("catalog").write().lock());
+    let warning =
+        "If the remaining readers release it, a writer's work may overlap until hung is notified.";
+    page.wait_for("#ask", warning).await?;
+    assert!(!page.has_text("#ask", "next holder").await?);
     page.click_deliberately("#yes").await?;
     with_timeout("the lock to be lost", hung.lost()).await;
     page.wait_for("#list", "web-3 (read)").await?;

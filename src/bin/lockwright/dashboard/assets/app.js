@@ -499,7 +499,7 @@ function drawAsk() {
     others.length && `${losers.length > 1 ? 'They also hold' : 'It also holds'} ${others.length > 1 ? many(others.length, 'other lock') + ', such as ' : ''}${others[0].name}. A holder that stops, as lockwright run does, frees all its locks.`,
     staying && lock.permits === 1 ? `The lock stays held by ${many(staying, 'other reader')}.`
       : queue.length > 1 ? `Any of ${many(queue.length, 'waiter')} may acquire it.` : queue.length ? `${labelled(queue[0])} is waiting, and may acquire it.` : 'There are no waiters.',
-    queue.length && `The next holder's work may overlap until ${losers.length > 1 ? 'the readers are' : losers[0].client + ' is'} notified.`].filter(Boolean)
+    queue.length && `${staying && lock.permits === 1 ? "If the remaining readers release it, a writer's" : "The next holder's"} work may overlap until ${losers.length > 1 ? 'the readers are' : losers[0].client + ' is'} notified.`].filter(Boolean)
   fit($('ul', ask), lines, () => make('li', ''), put)
   $('#yes').disabled = !who
 }
