@@ -182,7 +182,7 @@ pub async fn provider_supplies_the_user_and_the_password(backend: &Backend) -> R
     let credentials = lockwright::Credentials::new(password).user(user);
     let url = match scheme {
         "memory" => url.clone(),
-        "zookeeper" => format!("{scheme}://nobody:wrong@{address}?acl=creator"),
+        "zookeeper" => format!("{scheme}://nobody:wrong@{address}&acl=open"),
         _ => format!("{scheme}://nobody:wrong@{address}"),
     };
     let provider = move || std::future::ready(anyhow::Ok(credentials.clone()));
