@@ -60,8 +60,7 @@ use crate::locks::work::{ProveFirst, boxed};
 /// # let client = lockwright::Client::connect("memory://").await?;
 /// # async fn update_price(_: ItemId, _: u32) -> anyhow::Result<()> { Ok(()) }
 /// # async fn select_price(_: ItemId) -> anyhow::Result<u32> { Ok(95) }
-/// let max_age = std::time::Duration::from_secs(300); // in case a write is missed
-/// let prices = client.cache::<u32>("prices", 10_000).max_age(max_age).max_idle(max_age);
+/// let prices = client.cache::<u32>("prices", 10_000);
 /// let prices = prices.keyed::<ItemId>();
 /// let boots = ItemId { shop: 1, item: 23 };
 /// assert_eq!(*prices.get_many_with([boots], select_prices).await?[&boots], 80);
@@ -80,8 +79,8 @@ pub struct KeyedCache<K, T> {
 impl<K: Display, T> KeyedCache<K, T> {
     /// Returns the value cached for `key`, or acquires the key's read lock and calls `load`.
     ///
-    /// Concurrent callers share one load, and its error. The load runs in a task of its own, without the
-    /// caller's task-local values. It can outlast its callers, so give it a timeout. [`Cache::get_with`]
+    /// Concurrent callers share one load, and its error. The load runs in a task of its own, with only the
+    /// [carried](crate::Connect::carry) task-local values. It can outlast its callers, so give it a timeout. [`Cache::get_with`]
     /// has the exact rules.
     ///
     /// # Errors
@@ -123,7 +122,7 @@ impl<K: Display, T> KeyedCache<K, T> {
     /// refresh. A key that it leaves out is absent from the result, and is not cached. The values are
     /// not a snapshot: each is at least as new as the last write before the call.
     ///
-    /// The load runs in a task of its own, without the caller's task-local values. That task also formats
+    /// The load runs in a task of its own, with only the [carried](crate::Connect::carry) task-local values. That task also formats
     /// the keys of its result. [`Cache::get_many_with`] has the exact rules.
     ///
     /// # Errors
@@ -209,11 +208,11 @@ impl<K: Display, T> KeyedCache<K, T> {
     ///
     /// **Prefer to make the change under [`write`](Self::write).** Here, lookups can return the old
     /// value until this call has returned. A crash, a dropped request or an outage after the commit
-    /// can leave that value cached until [`max_age`](Self::max_age), or indefinitely without one.
+    /// can leave that value cached until [`max_age`](Self::max_age).
     ///
     /// It waits as a write does, so hold neither a bare guard of the key nor a pool's connection.
-    /// Within the work of [`Lock::transaction`], it returns at once instead, and takes effect when the
-    /// transaction has ended. [`Cache::invalidate_everywhere`] has the exact rules.
+    /// Within the work of [`Lock::transaction`], it returns at once instead, and takes effect with the
+    /// commit. [`Cache::invalidate_everywhere`] has the exact rules.
     ///
     /// # Errors
     ///
@@ -237,8 +236,8 @@ impl<K: Display, T> KeyedCache<K, T> {
     ///
     /// To reach every process, change the data under [`write`](Self::write), or call
     /// [`invalidate_everywhere`](Self::invalidate_everywhere) after the change.
-    pub fn invalidate(&self, key: &K) {
-        self.cache.invalidate(self.text(key).as_str());
+    pub fn invalidate_locally(&self, key: &K) {
+        self.cache.invalidate_locally(self.text(key).as_str());
     }
 
     #[inline]
@@ -259,8 +258,8 @@ impl<K, T> KeyedCache<K, T> {
     /// running loads are not cached.
     ///
     /// To reach other processes, use [`clear_everywhere`](Self::clear_everywhere).
-    pub fn clear(&self) {
-        self.cache.clear();
+    pub fn clear_locally(&self) {
+        self.cache.clear_locally();
     }
 
     /// Clears every cache with this name, in every process. Call it after committing a change that
@@ -273,13 +272,14 @@ impl<K, T> KeyedCache<K, T> {
     ///
     /// Returns any error of [`Lock::lock`], or [`LockError::TimedOut`] after two minutes, or two
     /// leases if that is longer. Some caches may then still have their values, so call it again.
-    #[doc(alias = "invalidate_all")]
+    #[doc(alias = "clear", alias = "invalidate_all")]
     pub async fn clear_everywhere(&self) -> Result<(), LockError> {
         self.cache.clear_everywhere().await
     }
 
     /// Reloads a value whose load started more than `age` ago. This bounds the effect of a change
-    /// that was made without the write lock.
+    /// that was made without the write lock. The default is five minutes, plus the age of
+    /// [`refresh_after`](Self::refresh_after) if that is set. `Duration::MAX` turns the limit off.
     ///
     /// # Examples
     ///
@@ -295,22 +295,19 @@ impl<K, T> KeyedCache<K, T> {
     ///     lifetime: Duration,
     /// }
     ///
-    /// async fn get_token(
+    /// async fn get_token<Load: Future<Output = Result<Token>> + Send + 'static>(
     ///     tokens: &KeyedCache<u64, Token>,
     ///     key: &u64,
-    ///     load: impl Future<Output = Result<Token>> + Send + 'static,
+    ///     load: impl Fn() -> Load,
     /// ) -> Result<Arc<Token>> {
-    ///     let shortest = Duration::from_secs(10);
-    ///     let lifetime = tokens.get_if_cached(key).map_or(shortest, |token| token.lifetime);
-    ///     Ok(tokens.clone().max_age(lifetime).get_with(key, || load).await?)
+    ///     let latest = tokens.clone().max_age(Duration::MAX).get_with(key, &load).await?;
+    ///     Ok(tokens.clone().max_age(latest.lifetime).get_with(key, &load).await?)
     /// }
     /// ```
     ///
-    /// * The age counts from the start of the load.
-    /// * `shortest` applies while the lifetime is unknown, as after a reconnect. No entry's
-    ///   lifetime may be shorter, and a load should take less.
-    /// * An expired value stays in memory until it is reloaded or evicted, and the plain cache
-    ///   still returns it.
+    /// * The age counts from the start of the load, so a load should take less than any lifetime.
+    /// * An expired value stays in memory until it is reloaded or evicted, and a handle with a greater
+    ///   `max_age` still returns it.
     #[must_use]
     #[doc(alias = "time_to_live", alias = "expire_after")]
     pub fn max_age(self, age: Duration) -> Self {
@@ -342,7 +339,7 @@ impl<K, T> KeyedCache<K, T> {
 
     /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
     /// in the background. The old value is served until that succeeds, or until
-    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, without the caller's task-local
+    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the [carried](crate::Connect::carry) task-local
     /// values.
     ///
     /// A write waits for a running refresh, and a load of over a minute needs a longer
@@ -371,7 +368,7 @@ impl<K, T> KeyedCache<K, T> {
 
     /// Limits the total weight of the values, such as their size in bytes, as well as their number.
     /// `weigher` receives the key's text and the value once it is loaded. It runs in the load's task, which
-    /// can lack the caller's task-local values.
+    /// may have only the [carried](crate::Connect::carry) task-local values.
     ///
     /// A value that weighs more than `limit` is returned without being cached. One just under the
     /// limit evicts nearly all others, so have `weigher` refuse large values, as the example of

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
+use super::running::RunningWork;
 use super::status::{self, MultiStatus, Status};
 use super::validate;
 use crate::engine::{
@@ -17,7 +18,7 @@ use crate::engine::{
 };
 use crate::error::{LockError, LossReason, Lost, quote};
 use crate::protocol::{Feature, Request};
-use crate::runtime::{join_all, with_timers};
+use crate::runtime::{Carried, join_all, with_timers};
 use crate::telemetry::HoldSpan;
 
 /// One element per name. A single name needs no allocation.
@@ -349,14 +350,17 @@ impl Guard {
         call: &Call,
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = Option<F::Output>> {
-        let mut watch = None;
+        let (mut watch, mut running) = (None, RunningWork::new(self));
         poll_fn(move |cx| {
             if !self.is_held() {
                 return Poll::Ready(None);
             }
             let _entered = self.span.enter();
             match call.enter(|| work.as_mut().poll(cx)) {
-                Poll::Ready(output) => Poll::Ready(Some(output)),
+                Poll::Ready(output) => {
+                    running.finish();
+                    Poll::Ready(Some(output))
+                }
                 Poll::Pending => self.poll_lost(&mut watch, cx).map(|()| None),
             }
         })
@@ -407,6 +411,11 @@ impl Guard {
             first: self.parts[0].view(),
             multi: self.multi.as_deref(),
         }
+    }
+
+    /// Returns the caller's task-local values that the client carries into its tasks.
+    pub(crate) fn carried(&self) -> Carried {
+        self.entries[0].table().carried()
     }
 
     pub(crate) fn session(&self) -> &Arc<Session> {

@@ -7,6 +7,10 @@ mod harness;
 
 mod batches;
 mod dashboard;
+mod dashboard_access;
+mod dashboard_jobs;
+mod dashboard_phone;
+mod dashboard_release;
 mod dead_hosts;
 mod deadlocks;
 mod doctor;

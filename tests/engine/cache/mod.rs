@@ -3,7 +3,9 @@
 mod bounds;
 mod deadlocks;
 mod entries;
+mod expiry;
 mod idle;
+mod interrupted_writes;
 mod invalidation;
 mod keys;
 mod loads;

@@ -119,7 +119,7 @@ async fn outage_fails_writes_but_not_reads() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn invalidation_within_the_work_outlasts_an_outage() -> Result<()> {
+async fn outage_rolls_back_a_write_that_invalidates() -> Result<()> {
     let mut fleet = start().await?;
     let network = fleet.route_only_locks().await?;
     let Stock { counts, pool } = &fleet.victim.shop;
@@ -128,14 +128,10 @@ async fn invalidation_within_the_work_outlasts_an_outage() -> Result<()> {
         network.kill();
         anyhow::Ok(counts.invalidate_everywhere(&key()).await?)
     });
-    finish("the write", write).await?;
-    assert_eq!(fleet.stored_price().await?, 120);
-    network.heal();
-    // Sooner than `max_idle` or `max_age` could drop the value.
-    until("the new count", async || {
-        Ok(fleet.survivor.price().await? == 120)
-    })
-    .await
+    let error = finish("the write", write).await.unwrap_err().downcast()?;
+    assert!(matches!(error, LockError::Unavailable(_)), "{error}");
+    assert_eq!(fleet.stored_price().await?, 100);
+    Ok(())
 }
 
 #[tokio::test]
@@ -165,12 +161,12 @@ async fn start_in_memory() -> Result<Fleet<Stock>> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and Redis"]
-async fn invalidate_and_clear_reach_only_one_host() -> Result<()> {
+async fn local_invalidations_reach_only_one_host() -> Result<()> {
     let fleet = start_in_memory().await?;
     let cache = &fleet.victim.shop.counts;
     fleet.servers.database.batch_execute("UPDATE stock SET count = 120").await?;
-    cache.invalidate(&key());
-    cache.clear();
+    cache.invalidate_locally(&key());
+    cache.clear_locally();
     assert_eq!(counts(&fleet).await?, [120, 100]);
     cache.invalidate_everywhere(&key()).await?;
     assert_eq!(counts(&fleet).await?, [120, 120]);

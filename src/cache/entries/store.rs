@@ -7,16 +7,20 @@ use std::borrow::Borrow;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::eviction::{Displaced, Queues, Usage};
-use super::refresh::Backoff;
+use super::refreshes::Backoff;
 use crate::engine::{CachedRead, Generation};
 use crate::protocol::signal::stable_hash;
 use crate::sync::{MutexExt, RwLockExt};
 
 const MAX_SHARDS: usize = 64;
+
+/// For how long a change that has missed the write lock can stay invisible, unless `max_age` is set.
+pub const DEFAULT_MAX_AGE: Duration = Duration::from_secs(300);
 
 pub struct Entry<T> {
     pub value: Arc<T>,
@@ -24,6 +28,8 @@ pub struct Entry<T> {
     pub generation: Generation,
     /// When the load started.
     pub loaded_at: Instant,
+    /// When the value reaches [`DEFAULT_MAX_AGE`]. Comparing two times costs a hit less than computing an age.
+    pub young_until: Instant,
     pub backoff: Backoff,
     /// Where the key starts in the lock's name.
     key_start: u32,
@@ -65,6 +71,7 @@ impl<T> Entry<T> {
             read,
             generation,
             loaded_at,
+            young_until: loaded_at + DEFAULT_MAX_AGE,
             backoff: Backoff::default(),
             key_start: key_start as u32,
         }
@@ -265,7 +272,7 @@ mod tests {
     /// The weight and the backoff fill what would be padding.
     #[test]
     fn optional_features_do_not_enlarge_an_entry() {
-        let essential = size_of::<(Arc<u8>, CachedRead, Generation, Instant)>();
+        let essential = size_of::<(Arc<u8>, CachedRead, Generation, [Instant; 2])>();
         assert_eq!(size_of::<Entry<u8>>(), essential + 24);
     }
 }

@@ -11,8 +11,8 @@ use super::flight::{FlightLeader, Flights, Loaded};
 use super::idle::IdleExpiry;
 use super::metrics::{Metrics, Removal};
 use super::options::Options;
-use super::read_lock::Protection;
-use super::refresh::Refreshes;
+use super::protection::Protection;
+use super::refreshes::Refreshes;
 use super::store::{Entry, Store};
 use super::weigher::Weigher;
 use crate::engine::{
@@ -98,7 +98,7 @@ impl Locks {
         &self.table().session
     }
 
-    fn table(&self) -> &LockTable {
+    pub fn table(&self) -> &LockTable {
         match self {
             Self::Single(entry) => entry.table(),
             Self::Keyed { table, .. } => table,
@@ -320,7 +320,7 @@ impl<T> Core<T> {
     #[cold]
     #[inline(never)]
     fn is_invalidated_by_transaction(&self, key: &str) -> bool {
-        transaction::is_invalidated(&self.locks.entry(key))
+        transaction::is_invalidated(self.locks.name(), &self.locks.entry(key))
     }
 
     pub fn valid_value(&self, options: &Options, key: &str) -> Option<Arc<T>> {
@@ -345,7 +345,7 @@ impl<T> Core<T> {
 
     /// An entry that is merely too old for one handle stays for the others, until a load replaces it.
     pub fn remove_invalid(&self, key: &str) {
-        self.remove_if(&Options::default(), key, Validity::Invalid);
+        self.remove_if(&Options::any_age(), key, Validity::Invalid);
     }
 
     pub fn remove_if(&self, options: &Options, key: &str, validity: Validity) {

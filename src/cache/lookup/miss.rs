@@ -6,13 +6,16 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::access::Access;
-use super::core::{Core, Locks};
-use super::flight::{self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError};
 use super::follow::{FollowResult, Follower};
 use super::job::LoadKey;
 use super::limits::{GiveUp, LookupLimits};
-use super::options::Options;
-use super::read_lock::{Protection, ReadLock};
+use super::read_lock::ReadLock;
+use crate::cache::entries::core::{Core, Locks};
+use crate::cache::entries::flight::{
+    self, Flight, FlightLeader, LeaderState, Outcome, Participant, SharedError,
+};
+use crate::cache::entries::options::Options;
+use crate::cache::entries::protection::Protection;
 use crate::engine::{CallStack, Load, LockEntry};
 use crate::error::{LockError, TimeoutCause};
 use crate::locks::Lock;
@@ -377,7 +380,6 @@ impl<'a, T> Miss<'a, T> {
     /// Returns whether a load that started at `loaded_at` satisfies this caller's bounds on its age.
     fn is_young_enough(&self, loaded_at: Instant) -> bool {
         let age = self.called_at - loaded_at;
-        self.options.max_age.is_none_or(|max_age| age <= max_age)
-            && !self.options.is_too_early(loaded_at)
+        age <= self.options.age_limit() && !self.options.is_too_early(loaded_at)
     }
 }
