@@ -212,8 +212,8 @@ impl<T> Cached<T> {
 
     /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
     /// in the background. The old value is served until that succeeds, or until
-    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the [carried](crate::Connect::carry) task-local
-    /// values.
+    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the
+    /// [carried](crate::Connect::carry) task-local values.
     ///
     /// A write waits for a running refresh, and a load of over a minute needs a longer
     /// [`lease`](Self::lease). [`Cache::refresh_after`](crate::Cache::refresh_after) has all the limits.

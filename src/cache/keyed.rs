@@ -80,8 +80,8 @@ impl<K: Display, T> KeyedCache<K, T> {
     /// Returns the value cached for `key`, or acquires the key's read lock and calls `load`.
     ///
     /// Concurrent callers share one load, and its error. The load runs in a task of its own, with only the
-    /// [carried](crate::Connect::carry) task-local values. It can outlast its callers, so give it a timeout. [`Cache::get_with`]
-    /// has the exact rules.
+    /// [carried](crate::Connect::carry) task-local values. It can outlast its callers, so give it a
+    /// timeout. [`Cache::get_with`] has the exact rules.
     ///
     /// # Errors
     ///
@@ -122,8 +122,9 @@ impl<K: Display, T> KeyedCache<K, T> {
     /// refresh. A key that it leaves out is absent from the result, and is not cached. The values are
     /// not a snapshot: each is at least as new as the last write before the call.
     ///
-    /// The load runs in a task of its own, with only the [carried](crate::Connect::carry) task-local values. That task also formats
-    /// the keys of its result. [`Cache::get_many_with`] has the exact rules.
+    /// The load runs in a task of its own, with only the [carried](crate::Connect::carry) task-local
+    /// values. That task also formats the keys of its result. [`Cache::get_many_with`] has the exact
+    /// rules.
     ///
     /// # Errors
     ///
@@ -339,8 +340,8 @@ impl<K, T> KeyedCache<K, T> {
 
     /// Makes a hit on a value whose load started at least `age` ago return it at once, and reload it
     /// in the background. The old value is served until that succeeds, or until
-    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the [carried](crate::Connect::carry) task-local
-    /// values.
+    /// [`max_age`](Self::max_age) or a write. The refresh runs in a task, with only the
+    /// [carried](crate::Connect::carry) task-local values.
     ///
     /// A write waits for a running refresh, and a load of over a minute needs a longer
     /// [`lease`](Self::lease). [`Cache::refresh_after`] has all the limits.
