@@ -65,6 +65,10 @@ async fn ambiguous_forms_are_refused() -> Result {
             "cannot be used with",
         ),
         (&["-xs", "a", "echo"], "cannot be used with"),
+        (
+            &["--any", "build", "echo", "./job.sh"],
+            "--any needs a -- between",
+        ),
         (&[&redisson, "-x", "a", "echo"], "use --write"),
     ] {
         let outcome = run(&fixture, args).await?;
@@ -124,6 +128,44 @@ async fn wrapper_before_a_separator_is_not_taken_for_a_name() -> Result {
     ] {
         let outcome = run(args).await?;
         assert_eq!(outcome.assert_code(0).stdout, output, "{args}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn refusal_lists_what_all_names_would_lock() -> Result {
+    let fixture = Fixture::new().await?;
+    for (names, list) in [
+        ("a echo host", r#""a", "echo", "host")"#),
+        ("a b c d e", r#""a", "b", "c", "d", "e")"#),
+        ("a b c d e f g", r#""a", "b", "c", "d", "e" and 2 more)"#),
+    ] {
+        let outcome = fixture.run(&format!("run {names} -- echo ran")).await?;
+        outcome.assert_error(125, &format!("add --all-names to lock {list}"));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn usage_error_explains_a_separator_in_the_command() -> Result {
+    let fixture = Fixture::new().await?;
+    for (args, has_tip) in [
+        ("run a echo -t host -- true", true),
+        ("--namespace n run a echo -t host -- true", true),
+        ("run a echo -w host -- true", true),
+        ("run -t a echo", false),
+        ("ls run -t -- true", false),
+    ] {
+        let outcome = fixture.run(args).await?;
+        let message = &outcome.assert_code(125).stderr;
+        assert_eq!(
+            message.contains("put another -- before it"),
+            has_tip,
+            "{args}: {message}"
+        );
+        assert!(!(has_tip && message.contains("'-- -t'")), "{message}");
     }
     Ok(())
 }
