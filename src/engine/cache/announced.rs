@@ -97,7 +97,15 @@ impl AnnouncedWrite {
     }
 
     /// Completes when no cache can have a value from before this call, which has to follow the commit.
-    pub async fn finish(mut self) -> Result<Ending, LockError> {
+    /// It is repeated if a failover may have lost it.
+    pub async fn finish(self) -> Result<Ending, LockError> {
+        let (session, lock) = (self.write.session.clone(), self.lock().clone());
+        let ending = self.outlast_caches().await;
+        session.waiting.observer.on_invalidated(&session, &lock);
+        ending
+    }
+
+    async fn outlast_caches(mut self) -> Result<Ending, LockError> {
         let aside = Arc::new(Aside::for_invalidation());
         if self.is_granted {
             let (session, request) = (

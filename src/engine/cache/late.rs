@@ -94,7 +94,10 @@ async fn invalidate_one(session: &Arc<Session>, lock: &Arc<str>) -> Result<(), L
     loop {
         session.ensure_open()?;
         match invalidate(session, lock).boxed().await {
-            Ok(true) => return Ok(()),
+            Ok(true) => {
+                session.waiting.observer.on_invalidated(session, lock);
+                return Ok(());
+            }
             Ok(false) => {
                 let (lock, cause) = (lock.to_string(), TimeoutCause::Wait);
                 return Err(LockError::TimedOut { lock, cause });

@@ -63,9 +63,13 @@ impl WriteHistory {
 
     /// Ignores a write that has not begun.
     pub fn end(&mut self, sequence: u64) {
-        let Some(lock) = self.running.remove(&sequence) else {
-            return;
-        };
+        if let Some(lock) = self.running.remove(&sequence) {
+            self.record(lock);
+        }
+    }
+
+    /// Notes a write that has just ended.
+    pub fn record(&mut self, lock: Arc<str>) {
         let now = Instant::now();
         self.ended.put(lock, now);
         while self.ended.len() > MIN_NAMES

@@ -47,6 +47,12 @@ impl AcquireObserver for Writers {
         self.recent_writes.end(ticket);
     }
 
+    fn on_invalidated(&self, session: &Session, lock: &Arc<str>) {
+        if session.backend.reports_lost_writes() {
+            self.recent_writes.record(lock.clone());
+        }
+    }
+
     fn on_write_interrupted(&self, session: &Arc<Session>, lock: &Arc<str>) {
         if shares_locks_with_caches(session) {
             self.interrupted.add(session, lock);

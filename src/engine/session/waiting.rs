@@ -31,6 +31,9 @@ pub trait AcquireObserver: Send + Sync {
     /// No guard uses this write ticket any longer. It may never have been granted.
     fn on_write_ended(&self, ticket: &Ticket);
 
+    /// An invalidation that needed no guard has ended.
+    fn on_invalidated(&self, session: &Session, lock: &Arc<str>);
+
     /// A write was cancelled or has lost its lock, so its commit may land without that lock.
     fn on_write_interrupted(&self, session: &Arc<Session>, lock: &Arc<str>);
 

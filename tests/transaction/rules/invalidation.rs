@@ -5,7 +5,8 @@ use std::future::ready;
 use anyhow::{Result, bail};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
-use lockwright::{CallPath, LockError, Owner};
+use lockwright::{CallPath, Client, LockError, Owner};
+use support::failover::{Failover, Route};
 use support::logs;
 use support::time::{eventually, with_timeout};
 use tokio::time::timeout;
@@ -289,5 +290,25 @@ async fn value_that_is_loaded_after_a_loss_is_gone_before_ok() -> Result<()> {
         write.finish().await?;
         assert_eq!(world.b.cached(0).await?, id);
     }
+    Ok(())
+}
+
+/// The writer is still on the old primary, and the reader already on the new one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and Redis"]
+async fn invalidation_that_a_failover_has_lost_is_repeated() -> Result<()> {
+    let (mut world, mut failover) = (World::new().await?, Failover::start(Route::Proxy).await);
+    world.lock_on(&failover.url()).await?;
+    let promoted = Client::connect(failover.promote().await).await?;
+    world.b = Host::new(promoted, world.b.pool.clone());
+    assert_eq!(world.b.cached(0).await?, 0);
+    write_as_job(&world.a, ready(Ok(()))).await?;
+    assert_eq!(world.b.cached(0).await?, 0, "no write was lost");
+
+    failover.finish();
+    until("the repetition", async || {
+        world.b.cached(0).await.unwrap() == 1
+    })
+    .await;
     Ok(())
 }
