@@ -42,7 +42,7 @@ use crate::runtime::CarriedKeys;
 ///   once it has been up for one lease, and connecting fails until a majority can vote.
 /// * **Redisson** treats `lock`, `fair_lock` and `rw_lock` of one name as different kinds of lock,
 ///   as its Java clients do.
-/// * **ZooKeeper** refuses an acquire whose caller holds that name as another kind of lock.
+/// * **ZooKeeper** refuses an acquire whose enclosing call or owner holds that name as another kind of lock.
 /// * **Memory** clients share locks if their URLs have the same name. Leases follow tokio's clock,
 ///   so tests can pause time.
 ///

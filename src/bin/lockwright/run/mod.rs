@@ -188,8 +188,8 @@ impl Run {
             supports(client, Feature::SeparateKinds) || backend_name(client) == "Redisson";
         if self.lock.exclusive && has_separate_readers {
             let message = format!(
-                "-x is ambiguous on the {} backend, where a plain lock and a read/write lock are \
-                 separate (use --write to exclude --read, or else omit -x)",
+                "-x is ambiguous on the {} backend, where a plain lock does not exclude \
+                 Java's readers (use --write to exclude --read, or else omit -x)",
                 backend_name(client)
             );
             return Err(CliError::new(exit::ERROR, message));
