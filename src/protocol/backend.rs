@@ -173,6 +173,9 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Precedes each write. At the first, the backend checks whether its server has gained a replica.
+    fn track_replication(&self) {}
+
     /// Returns whether an [`Event::PrimaryChanged`] can concern a write that starts now.
     fn reports_lost_writes(&self) -> bool {
         self.capabilities().can_change_primary

@@ -38,6 +38,7 @@ impl AcquireObserver for Writers {
 
     fn on_write_granted(&self, session: &Session, ticket: &Ticket) {
         self.blocked.on_write_granted(&ticket.request.lock);
+        session.backend.track_replication();
         if session.backend.reports_lost_writes() {
             self.recent_writes.begin(ticket);
         }
@@ -48,6 +49,7 @@ impl AcquireObserver for Writers {
     }
 
     fn on_invalidated(&self, session: &Session, lock: &Arc<str>) {
+        session.backend.track_replication();
         if session.backend.reports_lost_writes() {
             self.recent_writes.record(lock.clone());
         }

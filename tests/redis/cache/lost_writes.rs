@@ -175,10 +175,9 @@ async fn first_write_is_repeated_if_the_client_is_older_than_the_replica() -> Re
     let new = start_replica(&old);
     promote(&new).await;
     start_log(&old);
-    // An idle client would notice the replica only after 15 s.
-    let _guard = writer.lock("busy").await?;
-    wait_for_checkpoint(&old).await;
     cache(&writer, "lost").write("a").await?.unlock().await?;
+    eventually("a health check", || logged(&old, OFFSET_QUERY) > 0).await;
+    writer.ping().await?;
 
     start_log(&new);
     proxy.redirect_after(0, new.port());
