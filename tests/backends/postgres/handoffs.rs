@@ -15,10 +15,12 @@ use crate::Result;
 /// Behind a queue that stands still, a client has stopped polling after this time.
 pub const POLLING_PERIOD: Duration = Duration::from_secs(8);
 
-/// PgBouncer behind two proxies, which count the statements.
+/// PgBouncer behind three proxies, which count the statements.
 struct CountedPool {
     all: Proxy,
     lock_calls: Proxy,
+    /// Unlike [`polls`](Self::polls), it counts no sweep.
+    handoff_polls: Proxy,
     pool: Service,
     server: Service,
 }
@@ -27,13 +29,16 @@ impl CountedPool {
     fn start() -> Self {
         let server = Service::postgres();
         let pool = Service::pgbouncer(&server);
-        let lock_calls = Proxy::to(pool.port());
+        let handoff_polls = Proxy::to(pool.port());
+        handoff_polls.inject("WITH own AS (", Fault::Duplicate, usize::MAX);
+        let lock_calls = Proxy::to(handoff_polls.port());
         lock_calls.inject("lockwright.batch_v2(", Fault::Duplicate, usize::MAX);
         let all = Proxy::to(lock_calls.port());
         all.inject("/* lockwright", Fault::Duplicate, usize::MAX);
         Self {
             all,
             lock_calls,
+            handoff_polls,
             pool,
             server,
         }
@@ -123,13 +128,13 @@ async fn short_waits_behind_an_old_hold_poll_once_each() -> Result {
     sleep(POLLING_PERIOD).await;
 
     for lock in locks(&standby) {
-        let before = pool.polls();
+        let before = pool.handoff_polls.captured();
         for _ in 0..WAITS {
             assert!(lock.try_lock_for(Duration::from_secs(1)).await?.is_none());
         }
-        // The count can include a sweep, and a statement that is between the proxies.
-        let polls = pool.polls().saturating_sub(before);
-        assert!(polls <= WAITS + 2, "{polls} polls");
+        // The count can include a late poll for the previous lock.
+        let polls = pool.handoff_polls.captured() - before;
+        assert!((1..=WAITS + 1).contains(&polls), "{polls} polls");
     }
     Ok(())
 }
