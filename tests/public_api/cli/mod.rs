@@ -232,12 +232,12 @@ async fn doctor_only_warns_of_a_refusing_or_single_sentinel() -> TestResult {
 /// Another check fails without `INFO`, so the exit code says nothing about this one.
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn hidden_replication_offsets_only_cause_a_warning() -> TestResult {
+async fn hidden_replicas_only_cause_a_warning() -> TestResult {
     let server = Server::start();
     server.connection().ok(&["ACL", "SETUSER", "default", "-info"]);
     let output = with_timeout("doctor", command(&server, "doctor --json").output()).await?;
     let findings: Vec<Value> = serde_json::from_slice(&output.stdout)?;
-    let finding = findings.iter().find(|it| it["text"].to_string().contains("offsets"));
+    let finding = findings.iter().find(|it| it["text"].to_string().contains("replicas: hidden"));
     assert_has_fields(
         finding.ok_or("no finding")?,
         &json!({ "status": "warning", "ok": true }),
