@@ -392,6 +392,8 @@ impl SlowServer {
         let (node, commit_time) = (Node::new(LOCK_SCRIPT), Arc::new(Mutex::default()));
         node.heal();
         let [reader, writer] = reader_and_writer(&node, Duration::ZERO, &commit_time);
+        // The test outlasts the default expiry.
+        let reader = reader.max_age(Duration::MAX);
         reader.get_with("a", || async { Ok::<_, ()>(0) }).await.unwrap();
         Self {
             node,

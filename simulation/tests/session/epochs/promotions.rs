@@ -171,6 +171,9 @@ async fn busy_client_checks_at_most_twice_a_second_and_never_waits_for_that() {
     let connection = site.node.connection("holder");
     let round_trip = 100 * MILLI;
     *connection.round_trip.lock().unwrap() = round_trip;
+    // A handshake measures the distance.
+    site.node.reconnect(&connection);
+    sleep(SECOND).await;
     let (held, started) = (site.acquire("held").await.unwrap(), Instant::now());
     for number in 0..300 {
         let asked_at = Instant::now();

@@ -76,6 +76,7 @@ struct Restart {
 #[derive(Default)]
 pub struct Aftermath {
     pub may_close_gate: bool,
+    pub has_promotion: bool,
     /// No client restores the record of `call_once` after a flush.
     pub may_lack_record: bool,
     /// The tickets that a snapshot has brought back after their release. They stay until they expire, or

@@ -2,6 +2,7 @@
 //!
 //! Exclusion, token order and freshness have to hold for every client, on either side.
 
+use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,6 +91,10 @@ pub fn generate() -> Program {
 
 impl World {
     pub fn promote(self: &Arc<Self>, promotion: Promotion) {
+        // The step can be repeated, but there is only one replica.
+        if replace(&mut self.aftermath.lock().unwrap().has_promotion, true) {
+            return;
+        }
         for node in self.faulty_nodes.clone() {
             self.later(promotion.after, move |world| {
                 world.cut_replica_off(node, promotion)
