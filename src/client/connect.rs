@@ -253,8 +253,9 @@ impl Connect {
 
     /// Sets how many Redis replicas must acknowledge a grant or a fenced write. The default is 0.
     ///
-    /// Locks exclude each other through a failover without this. Set it if job records, fenced values
-    /// or kept locks must survive one too. This uses `WAIT` and is not consensus: if there are more
+    /// Without this, locks exclude each other through a failover only under the conditions in
+    /// `docs/backends/redis.md`. Set it if you cannot meet those, or if job records, fenced values
+    /// or kept locks must survive a failover. This uses `WAIT` and is not consensus: if there are more
     /// than `count` replicas, one that lacks a write can be promoted. While there are fewer, no lock
     /// can be acquired, and held locks are lost when their leases expire.
     ///
