@@ -173,6 +173,12 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Returns for how much longer a replaced primary may grant `name`, once a hold has expired there.
+    /// It is less than [`GATE`](super::timing::GATE).
+    fn time_left_to_old_primary(&self, _name: &str) -> Duration {
+        Duration::ZERO
+    }
+
     /// Precedes each write. At the first, the backend checks whether its server has gained a replica.
     fn track_replication(&self) {}
 

@@ -108,7 +108,7 @@ pub struct Connection {
     socket: AtomicU64,
     /// The client has closed it or was killed, so it is never restored.
     is_closed: AtomicBool,
-    is_to_deposed: AtomicBool,
+    pub is_to_deposed: AtomicBool,
     reaches_authority: AtomicBool,
     /// The reply to the next call of the lock script is lost.
     pub loses_reply: AtomicBool,

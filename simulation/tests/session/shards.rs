@@ -71,6 +71,10 @@ impl Backend for Shards {
         self.of(name).possibly_lost(name)
     }
 
+    fn time_left_to_old_primary(&self, name: &str) -> Duration {
+        self.of(name).time_left_to_old_primary(name)
+    }
+
     fn check_health(&self) {
         self.0.iter().for_each(|shard| shard.check_health());
     }

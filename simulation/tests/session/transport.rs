@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::clock::Clock;
 use crate::encode::{self, OperationNames};
-use crate::epochs::{Admission, Gatekeeper};
+use crate::epochs::{Admission, Gatekeeper, Lookout};
 use crate::gate::Access;
 use crate::node::{Connection, InFlight, Node};
 use crate::protocol::{
@@ -269,6 +269,10 @@ impl SimulatedBackend {
         self.round_trip(call).await?.map_err(refusal)
     }
 
+    fn lookout(&self) -> Option<&Lookout> {
+        self.gatekeeper.as_ref()?.lookout.as_ref()
+    }
+
     async fn update_fenced(
         &self,
         operation: &str,
@@ -310,11 +314,17 @@ impl Backend for SimulatedBackend {
     }
 
     fn possibly_lost(&self, _name: &str) -> Option<LostWrites> {
-        self.gatekeeper.as_ref()?.lookout.as_ref()?.detector.possibly_lost()
+        self.lookout()?.detector.possibly_lost()
+    }
+
+    fn time_left_to_old_primary(&self, _name: &str) -> Duration {
+        let is_open = self.gatekeeper.as_ref().is_some_and(|it| it.is_open());
+        let lookout = self.lookout().filter(|_| !is_open);
+        lookout.map_or(Duration::ZERO, |it| it.detector.time_left_to_predecessor())
     }
 
     fn check_health(&self) {
-        if let Some(lookout) = self.gatekeeper.as_ref().and_then(|it| it.lookout.as_ref()) {
+        if let Some(lookout) = self.lookout() {
             lookout.check_health();
         }
     }
@@ -368,7 +378,9 @@ impl Backend for SimulatedBackend {
         if self.is_recovering(name) {
             tracing::debug!("a record is written at a closed gate");
         }
-        self.update_fenced("record", name, token, value).await
+        let outcome = self.update_fenced("record", name, token, value).await?;
+        self.lookout().inspect(|it| it.detector.on_record_written());
+        Ok(outcome)
     }
 
     async fn read_fenced(&self, name: &str) -> Result<Option<String>> {

@@ -81,7 +81,7 @@ pub fn is_unbroken<'a>(
         let renewal = async move { backend.call(Operation::Renew, &hold.request).await };
         // The caller has waited for the window once, and a writer may be waiting for its new hold.
         let reply = session.in_window(&ticket.request.lock, Priority::Immediate, renewal).await?;
-        apply_renewal(session, ticket, reply, sent_at);
+        apply_renewal(&*session.backend, session, ticket, reply, sent_at);
         // A duplicate of the first request can have recreated a revoked hold, with a higher token.
         Ok(matches!(reply, Reply::Granted(grant) if grant.token <= ticket.last_token()))
     })

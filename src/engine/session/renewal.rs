@@ -18,8 +18,8 @@ use super::ticket::{PinnedTicket, Ticket};
 use super::window::{Job, Priority};
 use crate::clock::Clock;
 use crate::error::LossReason;
-use crate::protocol::timing::EARLY_RENEWAL_DELAY;
-use crate::protocol::{Backend, Operation, Reply, Request, Result, TokenHint, log_name};
+use crate::protocol::timing::{EARLY_RENEWAL_DELAY, GATE};
+use crate::protocol::{Backend, Grant, Operation, Reply, Request, Result, TokenHint, log_name};
 
 const MAX_CONCURRENT_BATCHES: usize = 1000;
 
@@ -134,7 +134,7 @@ async fn renew_batch(
     for ((_, ticket), reply) in tickets.iter().zip(replies) {
         ticket.end_renewal();
         match reply {
-            Ok(reply) => apply_renewal(session, ticket, reply, sent_at),
+            Ok(reply) => apply_renewal(backend, session, ticket, reply, sent_at),
             // The hold is about to be reclaimed.
             Err(error) if error.is_recovering() => {}
             // The next pass retries, until the lease expires.
@@ -152,13 +152,19 @@ async fn renew_batch(
     first_error.map_or(Ok(()), Err)
 }
 
-pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply, sent_at: Instant) {
+pub fn apply_renewal(
+    backend: &dyn Backend,
+    session: &Arc<Session>,
+    ticket: &Arc<Ticket>,
+    reply: Reply,
+    sent_at: Instant,
+) {
     match reply {
         Reply::Granted(_) if ticket.is_ended() && !ticket.may_be_kept() => {
             session.tasks.spawn(release_again(session.clone(), ticket.clone()));
         }
         Reply::Granted(grant) => {
-            ticket.on_renewed(grant, sent_at);
+            extend(backend, ticket, grant, sent_at);
             // Until the backend has shortened the lease too, a crash would delay writers for longer.
             if ticket.is_volume() && ticket.current_lease() < grant.lease {
                 session.renewals.schedule_early(ticket);
@@ -180,6 +186,26 @@ pub fn apply_renewal(session: &Arc<Session>, ticket: &Arc<Ticket>, reply: Reply,
                 release(session, ticket);
             }
         }
+    }
+}
+
+/// Gives a hold the lease that `backend` has granted, unless a replaced primary could give it to a rival.
+/// Nobody renews it there any longer.
+pub(in crate::engine) fn extend(
+    backend: &dyn Backend,
+    ticket: &Ticket,
+    grant: Grant,
+    sent_at: Instant,
+) {
+    // In this order, a pause between the two cannot hide the old primary.
+    let time_left = match ticket.lease_left() < GATE {
+        true => backend.time_left_to_old_primary(&ticket.request.lock),
+        false => Duration::ZERO,
+    };
+    if ticket.lease_left() < time_left {
+        ticket.on_renewed_in_vain(grant, sent_at);
+    } else {
+        ticket.on_renewed(grant, sent_at);
     }
 }
 
@@ -205,7 +231,7 @@ pub(in crate::engine) fn confirm<'a>(
                 let sent_at = hold.now();
                 let reply = owner.backend.call(Operation::Renew, &request).await?;
                 owner.link.on_reply();
-                apply_renewal(&owner, &hold, reply, sent_at);
+                apply_renewal(&*owner.backend, &owner, &hold, reply, sent_at);
             }
             Ok(())
         };
@@ -236,7 +262,7 @@ pub(in crate::engine) async fn renew_unpinned(
     };
     match session.backend.call(Operation::Renew, &request).await? {
         Reply::Granted(grant) => {
-            ticket.on_renewed(grant, sent_at);
+            extend(&*session.backend, ticket, grant, sent_at);
             Ok(Some(grant.token))
         }
         _ => {

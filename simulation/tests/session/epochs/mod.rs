@@ -17,5 +17,5 @@ mod server;
 mod transitions;
 
 pub use gatekeeper::{Admission, Gatekeeper};
-pub use replica::{Link, LinkEnd};
+pub use replica::{Link, LinkEnd, Lookout};
 pub use server::{Epochs, Hosting};

@@ -2,7 +2,7 @@
 //! of the replica's acknowledgements.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::{Instant, sleep, timeout};
 
@@ -10,6 +10,7 @@ use super::scenarios::{Site, lock};
 use super::{Hosting, LinkEnd};
 use crate::error::{LockError, LossReason};
 use crate::locks::Guard;
+use crate::owner::Owner;
 use crate::primary::standing::Chooser;
 use crate::protocol::Kind;
 use crate::protocol::timing::{GATE, MIN_PROMOTION_DELAY};
@@ -47,6 +48,10 @@ impl Site {
 
     fn cut_off_authority(&self) {
         self.node.connection("holder").set_reaches_authority(false);
+    }
+
+    fn move_to_primary(&self, client: &str) {
+        self.node.move_to_primary(&self.node.connection(client));
     }
 
     async fn stall(&self, length: Duration) {
@@ -194,4 +199,89 @@ async fn busy_client_checks_at_most_twice_a_second_and_never_waits_for_that() {
     let asked_at = Instant::now();
     let _guard = site.acquire("after a pause").await.unwrap();
     assert!(asked_at.elapsed() < round_trip * 3 / 2);
+}
+
+/// The rival's confirmation can be 2 s old, and nobody renews the hold on its server.
+#[tokio::test(start_paused = true)]
+async fn hold_that_is_about_to_expire_on_the_old_primary_does_not_outlast_that() {
+    let mut grants = 0;
+    for seed in 0..PHASES {
+        let site = Site::replicated(Chooser::Name, seed);
+        site.node.end_link(LinkEnd::Closed);
+        let long = site.acquire("long").await.unwrap();
+        let short = lock(&site.holder, Kind::Exclusive, "short").lease(SECOND).await.unwrap();
+        let rival = async {
+            let wanted = lock(&site.rival, Kind::Exclusive, "short");
+            while !matches!(wanted.try_lock().await, Ok(Some(_))) {
+                sleep(50 * MILLI).await;
+            }
+            assert!(!short.is_held(), "seed {seed}");
+            grants += u32::from(site.node.connection("rival").is_to_deposed.load(Relaxed));
+        };
+        let promotion = async {
+            sleep(3 * SECOND + up_to(2 * SECOND)).await;
+            site.node.promote(site.node.snapshot());
+            site.move_to_primary("holder");
+            sleep(100 * MILLI).await;
+            assert!(short.is_held(), "seed {seed}");
+        };
+        let both = async { tokio::join!(rival, promotion) };
+        timeout(30 * SECOND, both).await.unwrap();
+        assert_eq!(short.loss_reason(), Some(LossReason::Unconfirmed));
+        assert!(long.is_held(), "seed {seed}");
+    }
+    assert!(grants > 0, "the old primary has granted nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_client_follows_a_promotion_to_restore_a_record_that_the_replica_lacks() {
+    for seed in 0..PHASES {
+        let site = Site::replicated(Chooser::Name, seed);
+        let runs = async |client| {
+            let work = async |_| Ok::<_, LockError>(());
+            let job = lock(client, Kind::Exclusive, "job");
+            job.call_once(UNIX_EPOCH + SECOND, work).await.unwrap().is_some()
+        };
+        let replicated = site.node.snapshot();
+        site.node.end_link(LinkEnd::Silent(Instant::now()));
+        assert!(runs(&site.holder).await);
+        sleep(MIN_PROMOTION_DELAY + up_to(20 * SECOND)).await;
+        site.node.promote(replicated);
+        site.move_to_primary("rival");
+        assert!(!runs(&site.rival).await, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_is_idle_again_once_the_replica_has_its_record() {
+    let site = Site::replicated(Chooser::Name, 0);
+    let work = async |_| Ok::<_, LockError>(());
+    let job = lock(&site.holder, Kind::Exclusive, "job");
+    job.call_once(UNIX_EPOCH + SECOND, work).await.unwrap();
+    sleep(60 * SECOND).await;
+    let checks = site.node.connection("holder").checks.load(Relaxed);
+    assert!((2..=4).contains(&checks), "{checks}");
+}
+
+/// The server answers the waiter's rechecks, but none of its grants counts.
+#[tokio::test(start_paused = true)]
+async fn waiter_does_not_hide_an_unconfirmed_primary_from_another_task() {
+    let site = Site::replicated(Chooser::Sentinels, 0);
+    let owner = Owner::new();
+    let read = || owner.scope(lock(&site.holder, Kind::Read, "a").lock());
+    let _reader = read().await.unwrap();
+    sleep(3 * SECOND).await;
+    site.node.end_link(LinkEnd::Closed);
+    site.cut_off_authority();
+    sleep(2 * SECOND).await;
+    let writer = lock(&site.holder, Kind::Write, "a").lease(6 * SECOND);
+    let attempt = async {
+        sleep(SECOND).await;
+        let exclusive = lock(&site.holder, Kind::Write, "a");
+        timeout(5 * SECOND, owner.scope(exclusive.try_lock())).await
+    };
+    tokio::select! {
+        result = writer.lock() => panic!("{result:?}"),
+        result = attempt => assert!(matches!(result, Ok(Err(LockError::Unavailable(_)))), "{result:?}"),
+    }
 }

@@ -188,6 +188,10 @@ impl Authority for Lookout {
         }
     }
 
+    fn check_primary(&self) {
+        self.check_requested.notify_one();
+    }
+
     fn on_replaced(&self) {
         debug!("a client leaves an old primary");
         self.node.move_to_primary(&self.connection);

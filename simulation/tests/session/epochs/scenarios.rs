@@ -24,7 +24,7 @@ const SINGLE: Kind = Kind::Semaphore { limit: 1 };
 pub struct Site {
     pub node: Arc<Node>,
     pub holder: Arc<LockTable>,
-    rival: Arc<LockTable>,
+    pub rival: Arc<LockTable>,
 }
 
 pub fn lock(client: &Arc<LockTable>, kind: Kind, name: &str) -> Lock {

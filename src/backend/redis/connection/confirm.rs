@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::time::Instant;
@@ -70,6 +71,11 @@ impl Authority for Deployment<'_> {
         }
     }
 
+    fn check_primary(&self) {
+        self.supervisor.redial.on_health_check_requested();
+        self.supervisor.health_check_requested.notify_one();
+    }
+
     fn on_replaced(&self) {
         match &self.config.peers {
             Some(peers) => peers.refresh_slot_map(),
@@ -91,6 +97,16 @@ impl Connection {
     /// Returns what the replicas may lack, while the primary has been unconfirmed for too long.
     pub fn possibly_lost(&self) -> Option<LostWrites> {
         self.detector.as_ref()?.possibly_lost()
+    }
+
+    /// Once the gate is open, it has outlasted every grant of the old primary.
+    pub fn time_left_to_old_primary(&self) -> Duration {
+        let detector = self.detector.as_ref().filter(|_| !self.accepts_requests());
+        detector.map_or(Duration::ZERO, |it| it.time_left_to_predecessor())
+    }
+
+    pub fn on_record_written(&self) {
+        self.detector.iter().for_each(|it| it.on_record_written());
     }
 
     /// Returns whether the server lacks a replica, and may have been replaced by it.

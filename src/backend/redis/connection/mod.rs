@@ -9,6 +9,7 @@
 //! | [`upkeep`] | Follows the server's epoch and eviction policy |
 //! | [`node`], [`identity`] | Connect the epoch's keeper to a socket, and tell a server from its predecessors |
 //! | [`confirm`], [`name`] | Let grants count only while the server is confirmed as the primary |
+//! | [`replicas`] | Waits for the replicas, if the URL asks for that |
 //! | [`sweep`] | Gives an expiry to the pinned keys of crashed holders |
 //! | [`redial`] | Gets a holder back to a new server in time |
 //! | [`reauthenticate`] | Replaces the credentials before they expire |
@@ -23,6 +24,7 @@ mod name;
 mod node;
 mod reauthenticate;
 mod redial;
+mod replicas;
 mod supervisor;
 mod sweep;
 mod upkeep;
@@ -49,7 +51,7 @@ use super::epoch::keeper::Keeper;
 use super::lineage::Lineage;
 use super::primary::detector::{Detector, UNCONFIRMED};
 use super::raw::RawConnection;
-use super::scripts::{self, Route, ScriptCall};
+use super::scripts::{Route, ScriptCall};
 use crate::backend::history::ConnectionHistory;
 use crate::protocol::{
     BackendError, Cause, CloseSignal, DataLoss, LostWrites, Result, ServerInfo, Strings, codec,
@@ -377,37 +379,6 @@ impl Connection {
         }
     }
 
-    /// Waits for the replicas if `reply` reports a write that must survive a failover.
-    async fn confirm_replication(
-        &self,
-        socket: &Socket,
-        command: &Strings,
-        reply: Strings,
-    ) -> Result<Strings> {
-        let is_user_data = reply.get(0) == Some("value");
-        if is_user_data || !reply.iter().any(needs_replication) {
-            return Ok(reply);
-        }
-        let Err(error) = socket.raw.wait_for_replicas(self.replicas).await else {
-            return Ok(reply);
-        };
-        let script = socket.config.polling.select(&scripts::LOCK);
-        let is_batch = reply.len() > 1 && command.get(1) == Some(script.sha1());
-        if !is_batch || matches!(error, BackendError::Permanent(_)) {
-            return Err(error);
-        }
-        // The other replies of a batch are valid without the replicas.
-        let failure = format!("{UNREPLICATED}{}: {error}", socket.raw.address);
-        let confirmed = |line| {
-            if needs_replication(line) {
-                &failure
-            } else {
-                line
-            }
-        };
-        Ok(reply.iter().map(confirmed).collect())
-    }
-
     /// Returns the keys of all hashes that match a `SCAN` pattern.
     pub async fn scan_hashes(&self, glob: &str) -> Result<BTreeSet<String>> {
         // A set, because SCAN can return a key more than once.
@@ -546,9 +517,4 @@ impl Drop for Connection {
 
 pub fn not_connected() -> BackendError {
     BackendError::transient("not connected yet").with_cause(Cause::NotConnectedYet)
-}
-
-/// Returns whether a script reported a grant, a size or a fenced write.
-fn needs_replication(line: &str) -> bool {
-    line.starts_with("granted") || line.starts_with("size ") || line == "written"
 }

@@ -17,6 +17,9 @@ pub trait Authority: Sync {
     /// Has no timeout.
     fn ask(&self, primary: &Primary) -> impl Future<Output = Verdict> + Send;
 
+    /// Starts a health check.
+    fn check_primary(&self);
+
     /// Moves the client to the primary that has been chosen instead.
     fn on_replaced(&self);
 

@@ -79,6 +79,15 @@ impl Detector {
         self.state().standing.possibly_lost()
     }
 
+    pub fn time_left_to_predecessor(&self) -> Duration {
+        self.state().standing.time_left_to_predecessor(Instant::now())
+    }
+
+    /// Keeps the client watching its primary until the replicas have the record.
+    pub fn on_record_written(&self) {
+        self.update(|standing| standing.on_record_written(Instant::now()));
+    }
+
     /// Must precede each lock request. Returns whether a health check has to accompany it.
     pub fn on_request(&self) -> bool {
         let is_due =
@@ -153,6 +162,15 @@ impl Detector {
             biased;
             never = self.keep_asking(authority) => never,
             never = self.watch_for_lapse(authority) => never,
+            never = self.keep_checking(authority) => never,
+        }
+    }
+
+    async fn keep_checking(&self, authority: &impl Authority) -> Infallible {
+        loop {
+            self.until(|state, now| state.standing.check_at(now)).await;
+            self.on_demand();
+            authority.check_primary();
         }
     }
 

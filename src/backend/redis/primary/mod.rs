@@ -7,9 +7,13 @@
 //!    is acknowledging its stream, or else its [`authority`] still names it.
 //! 2. If nothing confirms it, each hold falls back to the lease that the replicas have, before a new
 //!    primary's gate can open. A hold that they may lack ends.
+//! 3. A hold that is about to expire on the old primary is not extended on the new one. Nobody renews it
+//!    on the old one any longer, and a rival's confirmation of that server counts for up to 2.5 s more.
+//!    This does not apply after the old primary has refused a connection.
 //!
 //! The health check, `INFO replication`, provides the confirmations. It runs beside a busy client's
-//! requests, so an acquire waits for no further round trip.
+//! requests, so an acquire waits for no further round trip. A client that has written a job's record stays
+//! busy until the replicas have it, so that it can restore the record on a new primary.
 //!
 //! # When holds fall back
 //!
@@ -39,7 +43,8 @@
 //! | [`detector`] | Keeps those times, and makes grants wait |
 //! | [`authority`] | Asks the Sentinels, the other primaries or the server's name |
 //!
-//! [`lineage`](super::lineage) tells how much the replicas have, and `Ticket::fall_back` shortens a hold.
+//! [`lineage`](super::lineage) tells how much the replicas have, `Ticket::fall_back` shortens a hold,
+//! and `renewal::extend` applies the third rule.
 
 pub mod authority;
 pub mod detector;

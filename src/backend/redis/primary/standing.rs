@@ -3,12 +3,13 @@
 //!
 //! This file does no I/O, and imports only `protocol`, because the simulation includes it by path.
 
+use std::mem::take;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::protocol::LostWrites;
-use crate::protocol::timing::{GATE, MIN_PROMOTION_DELAY};
+use crate::protocol::timing::{GATE, MIN_PROMOTION_DELAY, WATCHDOG_INTERVAL};
 
 /// A request is accompanied by a health check if the latest one is older.
 const REFRESH_AFTER: Duration = Duration::from_millis(750);
@@ -20,6 +21,9 @@ const HOLD_WINDOW: Duration = GATE.saturating_sub(Duration::from_millis(250));
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 /// The same for a [suspected](Absence::Suspected) replica.
 const RARE_ASK_INTERVAL: Duration = Duration::from_millis(3500);
+/// It is longer than a holder's interval, so that a holder sends no further checks.
+const RECORD_CHECK_INTERVAL: Duration =
+    WATCHDOG_INTERVAL.saturating_add(Duration::from_millis(100));
 /// How long a question has before its silence means anything.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A client that has asked for no confirmation for this long holds nothing, or was paused.
@@ -90,6 +94,12 @@ pub struct Standing {
     holds_in_silence_until: Option<Instant>,
     unreplicated: LostWrites,
     has_lapsed: bool,
+    /// Whether the latest server has refused a connection since its last report.
+    has_stopped: bool,
+    /// Until then, the server that this one has replaced may grant locks to other clients.
+    predecessor_grants_until: Option<Instant>,
+    /// When the client wrote a job's record that the replicas may lack.
+    unreplicated_record: Option<Instant>,
 }
 
 impl Standing {
@@ -109,6 +119,9 @@ impl Standing {
             holds_in_silence_until: None,
             unreplicated: LostWrites::Unknown,
             has_lapsed: false,
+            has_stopped: false,
+            predecessor_grants_until: None,
+            unreplicated_record: None,
         }
     }
 
@@ -139,6 +152,11 @@ impl Standing {
         self.has_lapsed.then_some(self.unreplicated)
     }
 
+    /// Returns for how much longer other clients may count the grants of the server's predecessor, if it has one.
+    pub fn time_left_to_predecessor(&self, now: Instant) -> Duration {
+        self.predecessor_grants_until.map_or(Duration::ZERO, |until| until - now)
+    }
+
     /// Returns whether a request that is sent now needs a health check beside it.
     pub fn needs_refresh(&self, now: Instant) -> bool {
         self.primary().is_some() && self.demand.is_none_or(|it| it.latest + REFRESH_AFTER <= now)
@@ -150,6 +168,10 @@ impl Standing {
             unmet_since: self.unmet_since(now).or(Some(now)),
             latest: now,
         });
+    }
+
+    pub fn on_record_written(&mut self, now: Instant) {
+        self.unreplicated_record = self.primary().map(|_| now);
     }
 
     /// Records that the primary has replied, and returns whether that ends a silence. A server that
@@ -173,7 +195,13 @@ impl Standing {
     }
 
     pub fn on_report(&mut self, report: Report, asked_at: Instant) {
+        let has_stopped = take(&mut self.has_stopped);
         if self.primary.as_ref() != Some(&report.primary) {
+            // With `replicas`, a grant of the former primary would have needed this server.
+            let has_awaited_all =
+                self.awaited > 0 && self.primary.is_some() && self.primary().is_none();
+            self.predecessor_grants_until =
+                (!has_stopped && !has_awaited_all).then(|| asked_at + GRANT_WINDOW);
             // A primary keeps a stream only if it has had a replica, or was one.
             let has_moved =
                 self.primary.as_ref().is_some_and(|it| it.address != report.primary.address);
@@ -194,6 +222,7 @@ impl Standing {
             self.absence = None;
             if let Some(time) = report.acknowledged_until {
                 self.unreplicated = LostWrites::Since(time);
+                self.unreplicated_record.take_if(|written_at| *written_at <= time);
             }
             self.on_confirmed(asked_at);
         }
@@ -236,7 +265,15 @@ impl Standing {
     pub fn on_refused(&mut self, address: &str, now: Instant) {
         if self.primary.as_ref().is_some_and(|it| it.address == address) {
             self.holds_until = self.holds_until.max(Some(now + HOLD_WINDOW));
+            self.has_stopped = true;
         }
+    }
+
+    /// Returns when to check the primary, even if the client is idle. Only its writer can restore a record,
+    /// so that has to notice a promotion in time.
+    pub fn check_at(&self, now: Instant) -> Option<Instant> {
+        self.primary().and(self.unreplicated_record)?;
+        Some(self.demand.map_or(now, |it| it.latest + RECORD_CHECK_INTERVAL))
     }
 
     /// Returns when to ask the authority, unless something changes before.

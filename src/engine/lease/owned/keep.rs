@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::{OwnedTicket, Wait};
 use crate::engine::lease::waiters::Waiters;
 use crate::engine::session::Session;
-use crate::engine::session::renewal::renew_one;
+use crate::engine::session::renewal::{extend, renew_one};
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::ticket::{PinnedTicket, Ticket};
 use crate::error::{LockError, LossReason};
@@ -108,7 +108,7 @@ impl OwnedTicket {
         // Even without a reply, the backend may have granted the others to a waiter.
         ticket.shrink_to(remaining);
         let (grant, sent_at) = transfer(session, ticket, ticket.request.ticket.clone()).await?;
-        ticket.on_renewed(grant, sent_at);
+        extend(&*session.backend, ticket, grant, sent_at);
         Ok(())
     }
 

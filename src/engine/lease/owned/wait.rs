@@ -89,6 +89,8 @@ struct Requests {
     sent_at: Instant,
     /// For how long they may fail.
     outage_limit: Duration,
+    /// When the first of an unbroken series of failed ones was sent.
+    failing_since: Option<Instant>,
     /// Known after the first `Queued` reply. Boxed to keep the future small.
     arrival: Option<Box<Arrival>>,
 }
@@ -100,6 +102,7 @@ impl Requests {
             may_queue: wait.deadline > now,
             sent_at: now,
             outage_limit: (wait.deadline - wait.started).max(MIN_OUTAGE).min(unavailable_after),
+            failing_since: None,
             arrival: None,
         }
     }
@@ -206,6 +209,7 @@ impl OwnedTicket {
             ));
         }
         wait.waiters.record(requests.sent_at, &reply);
+        let failing_since = requests.failing_since.take().unwrap_or(requests.sent_at);
 
         match reply {
             Ok(Reply::Granted(_)) => Ok(Step::Return {
@@ -243,7 +247,13 @@ impl OwnedTicket {
             Err(error) if error.is_recovering() => {
                 Ok(Step::Retry(self.pause_during_recovery(requests.sent_at)))
             }
+            // Any reply ends the outage that the lock's waiters share. But a server whose grants do not
+            // count still answers their rechecks.
+            Err(error) if requests.sent_at - failing_since > requests.outage_limit => {
+                Err(error.into())
+            }
             Err(BackendError::Transient(_)) => {
+                requests.failing_since = Some(failing_since);
                 // An outage that began late must not extend the wait by its full limit.
                 if requests.sent_at > wait.deadline {
                     requests.outage_limit = requests.outage_limit.min(MIN_OUTAGE);

@@ -174,7 +174,7 @@ pub(super) async fn reclaim(backend: &dyn Backend, session: &Arc<Session>, ticke
         }
         let sent_at = ticket.now();
         let reply = backend.reclaim(&claim).await?;
-        apply_renewal(session, &ticket, reply, sent_at);
+        apply_renewal(backend, session, &ticket, reply, sent_at);
         Ok(())
     })
     .await;

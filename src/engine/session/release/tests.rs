@@ -250,6 +250,12 @@ async fn overtaken_release_reports_no_loss() {
 
     let first = release(&session, &ticket);
     // A renewal that succeeds after the release was sent triggers a second release.
-    apply_renewal(&session, &ticket, Reply::Granted(grant), ticket.now());
+    apply_renewal(
+        &*session.backend,
+        &session,
+        &ticket,
+        Reply::Granted(grant),
+        ticket.now(),
+    );
     assert_eq!(first.await, Ok(()));
 }

@@ -39,6 +39,12 @@ impl Ticket {
         self.volume().map_or(own, |volume| own.min(volume.remaining()))
     }
 
+    /// Returns the rest of the hold's own lease, whatever its `max_hold` and its volume lease.
+    pub fn lease_left(&self) -> Duration {
+        let state = self.state.lock_unpoisoned();
+        state.lease().map_or(Duration::ZERO, |lease| lease.expires_at - self.now())
+    }
+
     /// Returns what restores the hold after a loss of data, unless nothing relies on it any longer.
     pub fn claim(&self) -> Option<Claim> {
         let token = self.token().filter(|_| self.is_in_use() && self.is_held())?;

@@ -108,6 +108,19 @@ impl Ticket {
         });
     }
 
+    /// The backend has the hold, but it must not outlast its current lease.
+    pub fn on_renewed_in_vain(&self, grant: Grant, sent_at: Instant) {
+        let lease = Duration::ZERO;
+        self.on_renewed(Grant { lease, ..grant }, sent_at);
+        self.update(|state, now| {
+            if state.is_held(now)
+                && let Phase::Held(lease) = &mut state.phase
+            {
+                lease.fallback = Fallback::Taken;
+            }
+        });
+    }
+
     pub fn on_not_held(&self, sent_at: Instant) {
         // The ticket's own `Finish` may have removed the hold.
         if self.is_finishing() {
