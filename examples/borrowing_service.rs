@@ -12,6 +12,11 @@
 //! curl -i -X PUT localhost:3000/seats/7/1   # books seat 7 for customer 1
 //! curl -i -X PUT localhost:3000/seats/7/2   # 409
 //! ```
+//!
+//! A timeout layer must wrap the middleware, because inside the task it drops the guard. Add it
+//! later with `Router::layer`, or earlier in a `ServiceBuilder`, and move any that the routes
+//! already have. A layer that sets a task-local value belongs with the routes, so that it runs
+//! inside the task.
 
 use std::sync::Arc;
 use std::time::Duration;

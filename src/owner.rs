@@ -15,6 +15,14 @@ tokio::task_local! {
 /// An owner is a string, so it can be sent to another service along with a request. Treat it as a
 /// credential: any client that knows it can enter the owner's locks. Semaphores ignore owners.
 ///
+/// An owner that enters a lock below a caller with another owner, or with none, excludes that
+/// caller's other callees until its last guard in any client has ended. Entering and leaving then
+/// cost five requests. A detached lock belongs to the owner that resumes it.
+///
+/// In the Redisson format, an owner re-enters a lock of those two kinds only within one client, and
+/// entering and leaving send no request. On etcd and ZooKeeper, every re-entry is limited to one
+/// client.
+///
 /// # Examples
 ///
 /// ```

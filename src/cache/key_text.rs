@@ -93,6 +93,8 @@ impl Write for KeyText {
 /// within them. So two keys share a value only if all their parts have the same texts. The format is
 /// the same in every release. The escapes count towards the 512 bytes of a lock's name.
 ///
+/// Nothing else is escaped, and a part may be empty.
+///
 /// # Examples
 ///
 /// ```

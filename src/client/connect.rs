@@ -48,6 +48,23 @@ use crate::runtime::CarriedKeys;
 ///
 #[doc = include_str!("../../docs/urls.md")]
 ///
+/// ## Forms from other clients
+///
+/// | Form | Read as |
+/// |---|---|
+/// | `redis+sentinel://`, `redis+cluster://`, `redis-socket://`, `unix:/path` | `redis-sentinel://`, `redis-cluster://`, `redis+unix://` |
+/// | Sentinel: `/0#group`, `/0?sentinelMasterId=group`, `/0?sentinelServiceName=group` | `/group/0` |
+/// | Sentinel and Cluster: `node=host:port` | One more host |
+/// | Other names of an option, such as `username`, `clientName`, `ssl_ca_certs`, `ssl-ca` or `unix_socket` | `user`, `name`, `ca`, `socket` |
+/// | Common options for pools, timeouts, retries, encodings and statements, such as `max_connections`, `socket_timeout` or `prepared_statements` | No effect. Timeouts follow from the lease. To limit the wait for a lock, use `Lock::timeout` |
+/// | The pool option `acquire_timeout` | No effect. The library logs a warning, because it looks like `Lock::timeout` |
+/// | Options that select data, such as `keyPrefix` or `schema` | Rejected. Use `namespace` |
+/// | Options that select a replica or could weaken security, such as `read_only` or `useSSL` | Rejected |
+/// | The fragment `#insecure` | Rejected. Use `skip_verify=true` |
+///
+/// The crate's `src/url/dialects.rs` and `src/url/irrelevant.rs` list the other names and the
+/// ignored options.
+///
 /// # Errors
 ///
 /// * [`ConnectError::Invalid`] if the URL or an option is invalid, or outside a tokio runtime.
@@ -235,6 +252,10 @@ impl Connect {
     /// backend ignores it.
     ///
     /// Its verifier and certificate resolver run in tasks of the client, without your task-local values.
+    ///
+    /// A node of a Redis Cluster that is announced by IP address may present a certificate for a
+    /// host name in the URL. Checking that takes a second TLS handshake, which the URL option
+    /// `tls_name` avoids.
     #[cfg(feature = "any-tls")]
     #[cfg_attr(docsrs, doc(cfg(any(feature = "tls", feature = "tls-aws-lc-rs"))))]
     pub fn tls_config(
@@ -285,6 +306,16 @@ impl Connect {
     ///
     /// Locks, writes and hits never wait for the window. A miss still waits for the server, so meet
     /// a shorter timeout with [`read_through_after`](crate::Cache::read_through_after).
+    ///
+    /// # Uneven delay
+    ///
+    /// Another application's slow commands, a disk or a pooler can delay the server too. While
+    /// caches are being preloaded on a server that pauses, locks there can take about a second.
+    ///
+    /// Lookups can stay throttled although the server has room for them, if its delay is uneven but
+    /// never short, or if their callers give up after less than about twice the longest pause. The
+    /// client then logs `cache lookups are being throttled`. A higher minimum also helps if the
+    /// disk of PostgreSQL or MySQL turns slow, when misses can otherwise queue for 6 to 14 s.
     ///
     /// # Examples
     ///

@@ -42,6 +42,33 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// [`block_on`](crate::block_on) created. A shutdown cancels tasks, but not the `spawn_blocking`
 /// work that they await, so run such work through [`Guard::with_blocking`].
 ///
+/// # Under actix-web
+///
+/// Cache loads and `call_to_completion` work run on the runtime that created the client. Under
+/// `#[actix_web::main]` that is one thread, however many workers serve requests. Create the client
+/// on a multi-threaded runtime instead, and keep that alive:
+///
+/// ```rust
+/// use lockwright::Client;
+///
+/// fn run(url: &str, serve: impl FnOnce(Client)) -> anyhow::Result<()> {
+///     let runtime = tokio::runtime::Runtime::new()?;
+///     let client = runtime.block_on(async { Client::connect(url).await })?;
+///     serve(client.clone()); // calls `actix_web::rt::System::new().block_on(..)`
+///     runtime.block_on(client.close());
+///     Ok(())
+/// }
+/// ```
+///
+/// # What an exit releases
+///
+/// | Exit | Released | Waits for at most |
+/// |---|---|---|
+/// | [`close`](Self::close) | Every lock except those left by `keep_for` or `detach`, and those of work that outlasts the wait | Twice `unavailable_after` |
+/// | The runtime shuts down, as when an async `main` returns or panics | Cache entries, locks retained by `keep_free`, queue entries and the locks of dropped tasks. Not the locks of an interrupted `call_to_completion`, whose write may be in flight | 1 s |
+/// | A synchronous program drops its last `Client` | Cache entries, retained locks and dropped guards. Remaining locks and guards keep working | 1 s |
+/// | `std::process::exit`, a fatal signal, or a synchronous client in a `static` | Nothing. The locks expire with their leases | |
+///
 /// # Examples
 ///
 /// ```
@@ -89,6 +116,12 @@ impl Client {
 
     /// Returns an exclusive lock. It is reentrant within [`Lock::call`] and its variants, and in the
     /// scope of an [`Owner`](crate::Owner).
+    ///
+    /// The tasks of one client share a queue position, and pass the lock among themselves without a
+    /// request, for at most 10 ms once another client waits. [`label`](Lock::label),
+    /// [`max_hold`](Lock::max_hold) and [`on_wait`](Lock::on_wait) turn that off. A lock under
+    /// which [`call_to_completion`](Lock::call_to_completion) or [`transaction`](Lock::transaction)
+    /// has run always returns to the server.
     #[doc(alias = "Mutex")]
     #[doc(alias = "ReentrantLock")]
     pub fn lock(&self, name: impl Into<String>) -> Lock {
@@ -100,6 +133,27 @@ impl Client {
     /// The order is guaranteed only if every client uses `fair_lock` for this name. Under
     /// contention, [`lock`](Client::lock) has higher throughput, because it is handed off between
     /// the tasks of one client without a request.
+    ///
+    /// # Queue positions
+    ///
+    /// On Redis, Sentinel and Cluster, a waiter returns to its position after an outage, a restart
+    /// or a failover that ends within [`unavailable_after`](Connect::unavailable_after), even if
+    /// the server loses its data. It can still lose its position in three ways:
+    ///
+    /// * **It returns too late.** The queue waits only a few seconds for a client, and not at all
+    ///   if that client has let a hold or a handoff expire, or if a `try_lock` evicts it first.
+    /// * **The queue does not wait for it.** After a restart from a snapshot, or a failover that
+    ///   loses writes, the queue may not know that waiters are missing. Fair readers and the
+    ///   waiters of a fair semaphore wait for each other only if the server has no data for their
+    ///   lock. Otherwise those that return first take the free permits, and they can also take them
+    ///   after a long outage without any loss of data.
+    /// * **It is lost a second time.** A waiter returns only once, so a second restart without data
+    ///   shuffles the jobs that have waited through both. A restart from a snapshot can lose a
+    ///   waiter twice by itself, if it also puts a running job of the same client back into the
+    ///   queue.
+    ///
+    /// Waiters return in the order of their attempts, so clocks that disagree can also reorder
+    /// them.
     pub fn fair_lock(&self, name: impl Into<String>) -> Lock {
         self.single(Kind::Fair, name)
     }

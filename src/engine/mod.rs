@@ -1,7 +1,7 @@
 //! The backend-independent client: acquiring, renewing and releasing locks.
 //!
 //! Each module imports only those below it. To follow an acquire, start at [`acquire`].
-//! `docs/architecture.md` has a glossary.
+//! `docs/architecture.md` lists its steps, and the glossary below explains the names of the types.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -31,6 +31,42 @@
 //! * A ticket stays registered until the backend has acknowledged its release, or its lease is over.
 //! * Only holds that a task is using are renewed, so an abandoned future cannot keep a lock.
 //! * Loss is final: no later reply revives a guard.
+//!
+//! # Glossary
+//!
+//! `docs/protocol.md` defines the terms that clients share, such as handoff, receipt, epoch and
+//! volume lease.
+//!
+//! | Term | Meaning | Type |
+//! |---|---|---|
+//! | Ticket | One client's attempt to acquire one name, whether queued or granted | `Ticket` is its state. `OwnedTicket` sends its requests, and releases it on drop |
+//! | Hold | The permits granted to a ticket. It is *in use* while a guard has it, *idle* between two tasks, and *in the background* while a cache has it | |
+//! | Orphan | A ticket that the backend knows and its client has forgotten, because a request arrived after its release | |
+//! | Lock entry | What the tasks of one client share for one name. It is not an entry of a cache | `LockEntry` |
+//! | Queue entry | A waiting ticket's place in the backend's queue | `QueueEntry` is what the client knows of it |
+//! | Recheck | A waiter's repeated request. It is *relaxed* if the client sends it less often, because it waits for very many names | `Recheck` is the plan for the next one |
+//! | Delegation | A waiter leaves its rechecks to an earlier ticket of its client | `Waiters`. Each ticket's `Arrival` tells which is earlier |
+//! | Backoff | A waiter far back in a queue leaves its rechecks to any client. It only polls the queue's *idle time*, which is the time since any waiter's last request | |
+//! | Eviction | The script removes a waiter from the queue, because it has missed its handoff or its lease has expired | |
+//! | Fast path | The part of the lock script that answers common requests, such as those of a *lone* holder. The *general rules* answer any request, with the same results | |
+//! | Takeover | A grant that follows the expiry of another holder's lease, instead of its release | `HolderWatch` detects it |
+//! | Session | What all tickets of one client share. Its *link* knows whether requests can be sent | `Session`, `Link` |
+//! | Pinned ticket | A hold that can no longer pass to another task. A guard pins its ticket before it sends a request for it | `PinnedTicket` |
+//! | Role | What a ticket is for: a guard, or a cache's entry, generation or volume lease | `Role` |
+//! | Turn | The front of a client's local queue, with the ticket that the previous task left there | `Turn` |
+//! | Claim | A task's right to use a hold: a *dedicated* ticket of its own, a turn, a semaphore permit, or a share of a read hold. In `protocol`, it is what a client sends to reclaim a hold | `Claim` |
+//! | Guard | One acquire by the application. It has a part for each name | `Guard`, `GuardPart`. A `GuardView` observes a part, and `Held` is the public view that work receives |
+//! | Scope | A guard while its work runs, during which callees can re-enter it | `Scope` |
+//! | Holder | Whoever has a lock. In the code for re-entry, that is an outermost guard and every guard that re-enters it, which share one claim | `Holder` |
+//! | Record | A holder's list of guards, and the rules for adding one | `Record` |
+//! | Level | The guards of a holder that do not exclude each other. A callee starts a level below its caller's, and one owner's guards share one | `Level` |
+//! | Call stack | The calls under a lock that enclose the running code. With the `Owner`, it forms the public `CallPath` | `CallStack` |
+//! | Gate | The queue in which sibling callees wait to enter below a level. In the Redis backend, it is what holds requests back while an epoch is closed | `Gates`, `Gate` |
+//! | Loan | A second hold for an owner that has entered below a caller, so that it can re-enter from other clients. It is *recalled* when the owner leaves | `Loan` is the record's account of it |
+//! | Aside | A writer that waits outside the queue, so that an unresponsive cache does not stall the readers behind it | `Aside` |
+//! | Generation | The time from one `clear_everywhere` to the next, which a cache observes through a read hold on itself | `Generation` |
+//! | Window | An adaptive concurrency limit on the requests that a client's caches have in flight to one shard | `Window` |
+//! | Flight | The callers that share one load, as in single-flight. One leads, and the others follow | `Flight` |
 
 mod acquire;
 mod cache;

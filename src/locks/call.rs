@@ -28,7 +28,8 @@ impl Lock {
     /// Code that `work` awaits re-enters the lock without a request, through any method, on any
     /// `Lock` with the same client and name. To that code, the lock appears free:
     ///
-    /// * Sibling futures, such as the branches of a `join!`, still exclude each other.
+    /// * Sibling futures, such as the branches of a `join!`, still exclude each other. If one is no
+    ///   longer polled when its turn comes, the others pass it after 100 ms.
     /// * A bare [`Guard`] is not reentrant. Each further level needs `call`, or [`Guard::call`] on its guard.
     /// * A read can be nested in a write, or in a read even while a writer waits. A write nested in
     ///   a read fails with [`LockError::Deadlock`], unless a caller writes and no sibling reads.
@@ -91,7 +92,7 @@ impl Lock {
     ///   add `.map_err(LockError::from)`. After a cache's `get_with`, implement
     ///   `From<LoadError<E>>` for your error type.
     /// * **"Overflow evaluating the requirement"** (E0275), or **"queries overflow the depth limit"**:
-    ///   about ten functions that lock are nested, or fewer with other async functions between them.
+    ///   about ten functions that lock are nested, or seven with two async functions between each pair.
     ///   Add `#![recursion_limit = "256"]` to the root of the crate that reports it.
     /// * **"Cannot find trait `Future`"** (E0405): the examples use edition 2024. On an earlier one,
     ///   add `use std::future::Future`.

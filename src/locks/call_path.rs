@@ -13,6 +13,11 @@ use crate::owner::Owner;
 /// The task re-enters those locks like a sibling future, for as long as their calls last. Afterwards
 /// it acquires them like any other task. A call path keeps no lock held.
 ///
+/// A recursion that would overflow its stack can continue every hundredth level in such a task,
+/// with `tokio::spawn(CallPath::current().scope(work))`. The task starts on an empty stack, but has
+/// none of its caller's task-local values. A function that spawns itself must own its data, and
+/// return `Pin<Box<dyn Future + Send>>`.
+///
 /// # Examples
 ///
 /// ```

@@ -124,8 +124,15 @@ impl Guard {
     /// Checking the token only in the write is not enough: an earlier holder can commit between the
     /// read and that write.
     ///
-    /// A multi-lock's token is the largest of its names. Concurrent readers and semaphore holders
-    /// may share a token.
+    /// A multi-lock's token is the largest of its names. Further rules:
+    ///
+    /// * Tokens of different locks or backends are not comparable.
+    /// * A reader's token is not below that of any earlier write, and is below that of every later
+    ///   write.
+    /// * Equal tokens do not order writes. The holders of a semaphore can share a token, and so can
+    ///   concurrent readers, and two clients through `resume` or an `Owner`.
+    /// * After the backend has lost a lock, a client that has not noticed yet can still pass the
+    ///   lock between its tasks, with tokens below the new holder's.
     ///
     /// When a nested `lock_all` in this client re-enters the lock, this token rises to match it, so
     /// read the token for each write, or use [`token_of`](Self::token_of) throughout.

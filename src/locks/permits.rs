@@ -78,6 +78,8 @@ impl Lock {
     /// A size of zero pauses the semaphore: holders finish, and requests of any weight queue in
     /// their usual order until the next resize.
     ///
+    /// To change the declared size, first resize back to it.
+    ///
     /// # Errors
     ///
     /// Returns [`LockError::Refused`] if this is not a semaphore, `permits` is out of range, the

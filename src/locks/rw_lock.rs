@@ -43,6 +43,8 @@ impl RwLock {
     }
 
     /// Returns the shared lock. New readers queue behind a waiting writer, so writers do not starve.
+    ///
+    /// Until a client learns of the writer, its tasks can still join a read lock that it holds.
     #[doc(alias = "try_read")]
     pub fn read(&self) -> Lock {
         Lock::new(Kind::Read, [self.entry.clone()])

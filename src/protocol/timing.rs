@@ -2,6 +2,11 @@
 //!
 //! Clients and servers have to agree on these, also across versions. The Lua script has its own copy
 //! of several, which a test compares with this file.
+//!
+//! With a lease under 7.5 s, a client confirms every handoff before using it. A waiter with a lease
+//! under 15 s asks for shorter timers, by writing that lease with a leading zero. If it is evicted
+//! while a round trip takes over a sixth of its lease, it starts over without the zero, so that it
+//! cannot starve.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

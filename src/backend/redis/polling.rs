@@ -4,6 +4,13 @@
 //! find out. The stored format is the same in both modes.
 //!
 //! The URL option `polling` chooses the mode. Without it, the first ping detects it.
+//!
+//! Without messages and subscribers, recovery is slower:
+//!
+//! * A crashed waiter is not skipped, but counts as unresponsive.
+//! * A holder notices a forced release at its next renewal.
+//! * After a restart from an old snapshot, the holds of finished jobs stay until they expire, and a
+//!   fair queue can lose its order.
 
 use std::sync::{Arc, OnceLock};
 

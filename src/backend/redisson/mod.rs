@@ -8,6 +8,14 @@
 //! publish on shard channels instead, so the waiter subscribes to those as well (`sharded`).
 //!
 //! Start with `RedissonBackend::acquire`. The stored format is in `lua/redisson/`.
+//!
+//! # Queue positions
+//!
+//! A waiter whose connection has closed is skipped, after 2 s if it is a fair waiter of lockwright.
+//! A client that is paused for 2.5 s at its turn loses all its positions in that fair queue.
+//!
+//! A Java waiter that gives up after more than ten minutes can send the Rust waiters behind it to
+//! the back of the queue.
 
 mod acl;
 mod detect;

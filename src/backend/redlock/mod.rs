@@ -8,6 +8,22 @@
 //!   restart has expired.
 //!
 //! Start with [`quorum`], which has the algorithm.
+//!
+//! # A client that cannot reach one server
+//!
+//! The locks that this client releases stay held on that server until it reconnects or the lease
+//! expires. For the other clients:
+//!
+//! * Waiters pass over that server within 5 s, and may then change order. They never pass over a
+//!   lock left by `keep_for`.
+//! * A client's first `try_lock` calls fail, for at least 2 s.
+//! * If the cut-off client still has the lock in a cache or with `keep_free`, it does not hear of
+//!   the waiters at that server. They wait for up to one lease.
+//! * If the link comes back, or fails while that client waits, each grant that it cannot use blocks
+//!   the lock for up to 5 s.
+//!
+//! If a server is slow or down, and the release of an `Owner`'s re-entry has not reached a second
+//! one, the owner's siblings wait until it arrives, for up to a lease.
 
 mod quorum;
 

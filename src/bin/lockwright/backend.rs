@@ -18,6 +18,8 @@ pub struct BackendArgs {
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_lease)]
     lease: Option<WrittenDuration>,
     /// The key prefix. Clients share locks only within a namespace. Overrides the URL
+    ///
+    /// If only LOCKWRIGHT_NAMESPACE names a namespace, the command is refused.
     #[arg(long, global = true)]
     namespace: Option<String>,
 }

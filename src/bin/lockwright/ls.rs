@@ -20,6 +20,13 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// Reports deadlocks, unresponsive holders and stalled queues. Exits with 1 if no lock matches.
 ///
+/// To see whether a holder renews, this may watch it for 8s. Passing your clients' --lease avoids
+/// that wait.
+///
+/// For bare guards, the search for deadlocks relies on the task or label of each ticket. So it can
+/// miss a cycle, or report a false one that the log does not confirm. A distinct label for each job
+/// prevents both errors.
+///
 /// A cache's entries share one row, and its `lockwright:volume:*` and `lockwright:cache:*` locks
 /// are omitted, unless they have waiters. On Redlock, etcd and ZooKeeper, where entries look like
 /// read locks, 100 or more with the same prefix up to a colon share a row.

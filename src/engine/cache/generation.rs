@@ -6,6 +6,11 @@
 //! it wait for a load, so clearing a cache cancels nothing.
 //!
 //! An ACL that lists lock names may deny this one, and nothing is cached then.
+//!
+//! The lock is `lockwright:cache:<i>:<cache>`, on a cluster with an `<i>` that puts it on the key's
+//! shard. A reader acquires it with `try`, like an entry's. It stops using the entries before it
+//! releases the hold, and when the hold's lease ends locally. To clear the cache, a client acquires
+//! and releases the write lock on each `<i>`.
 
 use std::sync::{Arc, Mutex, Weak};
 

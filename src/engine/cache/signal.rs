@@ -2,6 +2,17 @@
 //!
 //! Every backend can queue a ticket and list the queue, so a signal needs no support from the
 //! server. A signal is released as soon as it is granted.
+//!
+//! `inspect`, `ls` and the dashboard leave signals out, but queue positions count them. A client
+//! that does not know them takes them for ordinary waiters. All versions must agree on these
+//! labels:
+//!
+//! | Label | Sender | Meaning |
+//! |---|---|---|
+//! | `lockwright:loading` | A load that a writer waits for, repeatedly with a new ticket, until it counts as slow | It is making progress |
+//! | `lockwright:probe:<hash>` | A lookup that is blocked within a lock, and each blocked holder that finds the label among its waiters | A lookup waits for the lock whose name has this FNV-1a hash, in 16 hexadecimal digits |
+//!
+//! The sender of a probe replaces its ticket every second.
 
 use std::sync::Arc;
 

@@ -12,6 +12,23 @@
 //! A backend that takes seconds to answer cannot renew the short lease in time. So the replacement of
 //! a volume lease starts with the client's lease, and has that until the first prompt reply. A late
 //! reply cannot revive the old one instead: a writer's listing may have missed the uncommitted renewal.
+//!
+//! # The rules of the protocol
+//!
+//! The reader:
+//!
+//! 1. Acquires the volume lease before a ticket names it, and never acquires that name again. On a
+//!    cluster it has one per shard, with an `<n>` that puts it beside the keys that it covers.
+//! 2. Acquires a covered hold only with `try`. If that is busy, it queues with an ordinary ticket,
+//!    and tries again once that is granted. Without a volume lease, it keeps the ordinary hold.
+//! 3. Stops using a covered hold when either lease ends locally, and releases it on `wanted`.
+//! 4. Renews a covered hold before its lease ends, and before its first use after a reconnect. A
+//!    writer that queued meanwhile repeats `wanted` with each recheck. On MySQL the writer does not
+//!    repeat `wanted`, so the reader renews all its holds.
+//! 5. Keeps a hold whose volume lease has ended, but never uses it again. At the next lookup it
+//!    acquires a new hold, and then renews the old one. If that is granted with no higher token
+//!    than before, nothing was written, and the value is reused. A running load continues under the
+//!    same condition.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -8,6 +8,9 @@
 //! An exclusive holder keeps its turn until it releases. Readers and semaphore holders give it up
 //! as soon as they have a [`Permit`], which they later return to the queue as a spare.
 //!
+//! The next task is woken by the unlock of the tokio mutex in its predecessor's turn. Each gets a
+//! larger token from the range that the grant has reserved.
+//!
 //! Other clients do not starve: a contended hold is handed off only during the
 //! [`LOCAL_HANDOFF_WINDOW`] after its grant. The last task to leave releases whatever remains.
 

@@ -6,6 +6,21 @@
 //!
 //! A search reads the probes one after another, and still proves that their waits overlapped: each
 //! had lasted for [`MIN_CYCLE_TIME`] when it was read, and a search takes less than that.
+//!
+//! # The format of a probe
+//!
+//! A probe is a read hold that no task uses. Its lock name says what the call holds, and its label
+//! what it waits for. The call requests the hold again before its lease ends, and releases it when
+//! the wait ends. Like a signal, it is left out by `inspect`.
+//!
+//! Both texts are `lockwright:probe:<hash><part>`. `<hash>` is the FNV-1a hash of a lock's name in
+//! 16 hexadecimal digits, and `<part>` has 6:
+//!
+//! | `<part>` | Stands for |
+//! |---|---|
+//! | 0 | The lock |
+//! | 1 | Reserved |
+//! | Any other | The guards in one holder that block a sibling. Only that holder's client chooses the number |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -11,6 +11,10 @@
 //!
 //! Start at [`Supervisor::run`], which gets a [`session`] from the [`connector`] and passes it to a
 //! [`dispatcher`].
+//!
+//! Behind a transaction pooler, only one statement is in flight. Up to 48 acquires, releases and
+//! renewals share it. Any other request, such as a fenced write or the record of a scheduled job,
+//! needs its own, and delays the requests behind it.
 
 mod backlog;
 mod batch;

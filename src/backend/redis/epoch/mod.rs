@@ -31,6 +31,33 @@
 //!
 //! `connection::node` connects the keeper to a socket, `lua/epoch.v1.lua` has the server's rules, and
 //! `engine::session::recovery` reclaims the holds.
+//!
+//! # The rules of the protocol
+//!
+//! 1. A client asks about the epoch on each new connection, after a message on
+//!    `<namespace>:wake:all:<db>`, after a `closed` reply, and every ten minutes.
+//! 2. In a new epoch, it sends `reclaim` for each hold that is in use. A lost hold can be restored
+//!    only in the epoch's first 4 s.
+//! 3. Until it has reclaimed and the epoch is open, it sends only the requests that need nothing
+//!    but a hold, such as `renew` and `keep`, and it ignores the messages of locks. Its waiters
+//!    recheck afterwards.
+//! 4. It confirms each cached value before its next hit. It drops one that has lapsed or is from
+//!    before an earlier loss, because a snapshot can bring back a hold that a writer has revoked or
+//!    never seen.
+//! 5. On a server with replicas, it counts a grant or a renewal only while that server is confirmed
+//!    as the primary. Otherwise it gives up what the replicas may lack, before the next epoch can
+//!    open.
+//!
+//! A flush breaks no connection. So a request that finds a hash or a hold missing reads the epoch's
+//! key, and replies `closed` unless the epoch is open. The client repeats that request later.
+//!
+//! # When the identity misleads
+//!
+//! | If | Then |
+//! |---|---|
+//! | A proxy on loopback leads to a remote server that is replaced | A new process takes that server for a local one, and can get a lock before its holder returns |
+//! | A proxy reports a constant `run_id` | A return to an old snapshot is noticed only if a former client is the first to reconnect, and finds the scripts gone |
+//! | The server hides its identity, as when `INFO` is denied | A snapshot or a promotion is noticed only if the server lacks the scripts. That needs Redis 7 or later, and does not cover a failover back to a former primary that has kept running |
 
 pub mod gate;
 pub mod keeper;

@@ -51,6 +51,16 @@ const RELEASE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
 /// until all of them have exited. With --keep, --slot or --every, such a run counts as failed, even
 /// if the command exits with 0.
 ///
+/// The locks also wait for the descendants if any other signal kills the command, but not beyond
+/// --max-hold. One of those four signals within 0.1s after the command exits still counts as an
+/// interruption, and a repeated one after that exit sends SIGTERM to the remaining processes. After
+/// SIGTERM, the backend has at most 5s to confirm the release. Recording a slot, or --keep, can
+/// take up to a lease before that.
+///
+/// SIGUSR1 and SIGUSR2 go only to the command, because they would kill its helpers. Any of the six
+/// signals ends a wait for the lock. A signal that the terminal has already sent is not forwarded,
+/// and one that is ignored at startup, as under nohup, stays ignored.
+///
 /// If a lock is about to be lost, the command and its descendants receive SIGTERM, and then SIGKILL
 /// before the lease expires. Processes of other users cannot be signalled. Requires Linux.
 ///

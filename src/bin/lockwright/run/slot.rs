@@ -14,6 +14,10 @@ pub struct SlotArgs {
     /// Run only if the command has not yet succeeded for this scheduled time or a later one: Unix
     /// seconds, a date, or a time such as 2027-03-01T03:00+01:00. Without an offset, it is in UTC
     ///
+    /// This and --every need one name, and an exclusive or write lock. They are refused for a name
+    /// that an enclosing run holds, and if you set LOCKWRIGHT_OWNER. If the record cannot be
+    /// written after the command, the exit code is 123 or 125.
+    ///
     /// A month or a date: `2027-03`, `2027-03-01`, `2027/03/01`, `2027_03_01`.
     ///
     /// A time: `2027-03-01T03`, `2027-03-01 03:00`, `2027-03-01_03-00`, `2027/03/01/03`,

@@ -6,6 +6,21 @@
 //! volume lease is acquired twice, so it does not matter how late the revocation arrives.
 //!
 //! This runs in the background, so a writer that gives up early still clears the way for its retry.
+//!
+//! # The rules of the protocol
+//!
+//! A writer at the head of the queue:
+//!
+//! 1. Inspects the lock if it is still blocked after a short delay, or its `try` has failed. It
+//!    inspects the lock even if it has given up by then.
+//! 2. Sends `try` for a read lock on the volume lease of each covered hold. If that is granted, it
+//!    releases it, and revokes the covered hold with `end`.
+//! 3. Repeats this while a covered hold remains. No new one is granted while the writer is queued.
+//!
+//! The reader's view of the volume lease ends before the server's, so a revoked hold is no longer
+//! in use. A writer that skips these steps is still correct, but waits for the long lease after a
+//! crash. Readers and writers further back in the queue therefore take these steps too, but less
+//! often.
 
 mod state;
 

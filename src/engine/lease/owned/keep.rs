@@ -7,6 +7,9 @@
 //! A hold that other tasks go on using cannot be passed on. It gets a
 //! [second hold](OwnedTicket::duplicate) beside it instead, which can be kept, or
 //! [assigned](OwnedTicket::assign) to another owner.
+//!
+//! `keep_for` moves a hold to a ticket that belongs to no client. A delayed acquire or renewal then
+//! cannot change it, and the client's exit is not mistaken for a crash.
 
 use std::mem;
 use std::sync::{Arc, Mutex};

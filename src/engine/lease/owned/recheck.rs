@@ -23,6 +23,9 @@
 //! A client's waiters for one lock share each poll. If the task that sent it is suspended, the others
 //! use the previous result for one more interval.
 //!
+//! On Redis, a poll reads the queue's `PTTL`. It also sends `HDEL K absent:0`, which changes
+//! nothing but fails on a demoted primary.
+//!
 //! Events wake a waiter during its backoff as at any other time. Its last request is old by then, so it
 //! confirms a handoff before using it, which takes one more round trip.
 //!
@@ -30,6 +33,10 @@
 //!
 //! A client's first waiter for a lock rechecks for those behind it. [`Waiters`] knows which that is. The
 //! entry limits how long the others rely on it.
+//!
+//! That limit is 30 s at a time. In a large backlog, each further group of 64 waiters adds 1.5 s.
+//! On PostgreSQL, the groups add at most 13.5 s, which stays within the minute for which it keeps a
+//! waiter's row.
 //!
 //! [`Waiters`]: crate::engine::lease::waiters::Waiters
 

@@ -14,6 +14,8 @@
 //! * The backend reports no leases, which is the case on ZooKeeper.
 //!
 //! In the Redisson format, several waiters can report the same takeover, unless the lock is fair.
+//!
+//! A busy pool of runners usually reports none.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
