@@ -70,8 +70,8 @@ use crate::runtime::CarriedKeys;
 /// * [`ConnectError::Invalid`] if the URL or an option is invalid, or outside a tokio runtime.
 /// * [`ConnectError::Unavailable`] if no server responds within
 ///   [`unavailable_after`](Self::unavailable_after).
-/// * [`ConnectError::Refused`] if the server rejects the client, or is a Redis that can evict any
-///   key (see `allow_eviction`).
+/// * [`ConnectError::Refused`] if the server rejects the client, or is a Redis that can evict held
+///   locks (see `allow_eviction`).
 #[must_use = "the client does not connect until this is awaited"]
 pub struct Connect {
     pub(super) options: Options,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::advice::Advice;
 use super::epoch::Epochs;
-use super::eviction::Eviction;
+use super::eviction::{Eviction, Protection};
 use super::exit::Exit;
 use super::polling::Polling;
 use super::primary::authority::Peers;
@@ -221,6 +221,14 @@ impl ServerConfig {
         }
         config.discovery = Discovery::Cluster { seeds };
         Ok(config)
+    }
+
+    /// Pinned keys need the sweep, which only a client with epochs runs.
+    pub fn protection(&self) -> Protection {
+        match self.epochs {
+            Some(_) => Protection::Pin,
+            None => Protection::Nothing,
+        }
     }
 
     pub fn with_address(&self, address: Address) -> Self {

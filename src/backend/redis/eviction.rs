@@ -6,7 +6,7 @@
 //! | `volatile-*`, or hidden | *Pins* the hashes of its locks: they have no expiry while they are held. `connection::sweep` finds those that no release has emptied |
 //! | Any other | Is refused at first. If the policy changes later, it logs an error, and treats every grant as contended, so that no cache or idle lock relies on one |
 //!
-//! Redlock and the Redisson format pin nothing, and warn instead.
+//! Redlock and the Redisson format pin nothing, so they treat `volatile-*` as in the last row.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -39,6 +39,15 @@ impl Policy {
             Some(name) => Self::AnyKey(name.to_owned()),
         }
     }
+
+    /// Returns the policy's name if it can evict a held lock.
+    pub fn threat(&self, protection: Protection) -> Option<&str> {
+        match self {
+            Self::KeysWithExpiry(name) if protection == Protection::Nothing => Some(name),
+            Self::AnyKey(name) => Some(name),
+            _ => None,
+        }
+    }
 }
 
 /// What the connections of one client share.
@@ -49,21 +58,21 @@ pub struct Eviction {
     may_refuse: AtomicBool,
     /// Never cleared, because the pinned keys need the sweep.
     pins_keys: AtomicBool,
-    /// How many of the connected servers can evict any key, although that is not allowed.
+    /// How many of the connected servers can evict a held lock, although that is not allowed.
     exposed_servers: AtomicUsize,
 }
 
-/// What a client does where keys with an expiry can be evicted.
+/// What a client can do where keys with an expiry are evicted.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Protection {
     Pin,
-    Warn,
-    AlreadyWarned,
+    Nothing,
 }
 
 /// The policy of one connected server.
 pub struct PolicyWatch {
     eviction: Arc<Eviction>,
+    protection: Protection,
     policy: Policy,
 }
 
@@ -78,9 +87,9 @@ impl Eviction {
     }
 
     /// Fails if the server can evict a held lock, unless the client is already in use.
-    pub fn admit(&self, policy: &Policy) -> Result<()> {
-        match policy {
-            Policy::AnyKey(name) if !self.is_allowed && self.may_refuse.load(Relaxed) => {
+    pub fn admit(&self, policy: &Policy, protection: Protection) -> Result<()> {
+        match policy.threat(protection) {
+            Some(name) if !self.is_allowed && self.may_refuse.load(Relaxed) => {
                 Err(BackendError::permanent(format!(
                     "the server can evict held locks, because its maxmemory-policy is {name} (set it \
                      to noeviction, or accept two holders with the URL option allow_eviction=true)"
@@ -110,36 +119,36 @@ impl Eviction {
 }
 
 impl PolicyWatch {
-    pub fn new(eviction: Arc<Eviction>) -> Self {
-        let policy = Policy::Nothing;
-        Self { eviction, policy }
+    pub fn new(eviction: Arc<Eviction>, protection: Protection) -> Self {
+        Self {
+            eviction,
+            protection,
+            policy: Policy::Nothing,
+        }
     }
 
     /// Returns whether the policy has changed.
-    pub fn update(&mut self, policy: Policy, server: &Address, protection: Protection) -> bool {
+    pub fn update(&mut self, policy: Policy, server: &Address) -> bool {
         if policy == self.policy {
             return false;
         }
-        match &policy {
-            Policy::KeysWithExpiry(_) | Policy::Hidden if protection == Protection::Pin => {
-                self.eviction.pins_keys.store(true, Relaxed);
-            }
-            Policy::KeysWithExpiry(name) if protection == Protection::Warn => tracing::warn!(
-                "the server can evict held locks when it runs out of memory: \
-                 maxmemory-policy is {name} (set it to noeviction)"
-            ),
-            Policy::AnyKey(name) if !self.eviction.is_allowed => tracing::error!(
+        let needs_pins = matches!(policy, Policy::KeysWithExpiry(_) | Policy::Hidden);
+        if needs_pins && self.protection == Protection::Pin {
+            self.eviction.pins_keys.store(true, Relaxed);
+        }
+        if let Some(name) = policy.threat(self.protection).filter(|_| !self.eviction.is_allowed) {
+            tracing::error!(
                 "{server}: the server can evict held locks, because its maxmemory-policy is {name}, \
                  so caches store nothing (set it to noeviction)"
-            ),
-            _ => {}
+            );
         }
         self.replace(policy);
         true
     }
 
     fn replace(&mut self, policy: Policy) {
-        let exposes = |it: &Policy| matches!(it, Policy::AnyKey(_)) && !self.eviction.is_allowed;
+        let exposes =
+            |it: &Policy| it.threat(self.protection).is_some() && !self.eviction.is_allowed;
         let servers = &self.eviction.exposed_servers;
         servers.fetch_add(exposes(&policy).into(), Relaxed);
         servers.fetch_sub(exposes(&self.policy).into(), Relaxed);

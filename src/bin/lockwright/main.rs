@@ -81,11 +81,11 @@ enum Command {
     /// or misread, or the records cannot be scanned. That scan takes at most 5s.
     ///
     /// On Redis, it also fails if the server can evict held locks. That takes a memory limit, and a
-    /// maxmemory-policy of allkeys-* (only a warning with allow_eviction=true), or of volatile-* on
-    /// Redlock and redisson://. It fails too if over 90% of maxmemory is used under noeviction, the
-    /// last RDB or AOF write failed, the server's clock is off by a second or more, or Sentinel or a
-    /// cluster promotes a replica after less than 3s. On Redlock and redisson://, it warns of replicas,
-    /// and fails if there are two or more and no min-replicas-to-write.
+    /// maxmemory-policy of allkeys-*, or of volatile-* on Redlock and redisson://. With
+    /// allow_eviction=true, it only warns of that. It fails too if over 90% of maxmemory is used under
+    /// noeviction, the last RDB or AOF write failed, the server's clock is off by a second or more, or
+    /// Sentinel or a cluster promotes a replica after less than 3s. On Redlock and redisson://, it warns of
+    /// replicas, and fails if there are two or more and no min-replicas-to-write.
     ///
     /// On Redis, it also warns if AOF is off, or the server hides its replicas, its eviction policy or
     /// its clock.

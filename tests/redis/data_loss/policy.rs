@@ -5,6 +5,7 @@ use std::time::Duration;
 use client_support::caches::{cached, try_get};
 use lockwright::{Client, ConnectError};
 use support::logs;
+use support::proxy::Proxy;
 use support::redlock::aged_proxy;
 use support::server::Server;
 use support::time::with_timeout_after;
@@ -29,25 +30,42 @@ async fn after_next_check(what: &str, mut condition: impl AsyncFnMut() -> bool) 
     .await;
 }
 
+async fn assert_is_refused_unless_allowed(url: String, policy: &str) -> Result {
+    let error = Client::connect(&url).await.expect_err("a refusal");
+    assert!(matches!(error, ConnectError::Refused(_)), "{url}: {error}");
+    let cause = format!("maxmemory-policy is {policy}");
+    for part in [&cause, "noeviction", "allow_eviction=true"] {
+        assert!(error.to_string().contains(part), "{url}: {error}");
+    }
+    let client = connect(url + "?allow_eviction=true").await;
+    Ok(client.lock("a").await?.unlock().await?)
+}
+
+fn redlock_url(proxies: &[Proxy; 3]) -> String {
+    let members = proxies.each_ref().map(|it| format!("127.0.0.1:{}", it.port()));
+    format!("redlock://{}", members.join(","))
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn volatile_is_refused_where_held_keys_keep_their_expiry() -> Result {
+    let servers = ["volatile-lru", "volatile-ttl", "volatile-random"].map(start_server);
+    let proxies = servers.each_ref().map(aged_proxy);
+    assert_is_refused_unless_allowed(redisson_url(&servers[0]), "volatile-").await?;
+    assert_is_refused_unless_allowed(redlock_url(&proxies), "volatile-").await
+}
+
 #[tokio::test]
 #[ignore = "needs Redis"]
 async fn allkeys_is_refused_with_the_remedy_unless_eviction_is_allowed() -> Result {
     let servers = ["allkeys-lru", "allkeys-lfu", "allkeys-random"].map(start_server);
     let proxies = servers.each_ref().map(aged_proxy);
-    let members = proxies.each_ref().map(|it| format!("127.0.0.1:{}", it.port()));
-    let redlock = format!("redlock://{}", members.join(","));
-    for url in [servers[0].url(), redisson_url(&servers[1]), redlock] {
-        let error = Client::connect(&url).await.expect_err("a refusal");
-        assert!(matches!(error, ConnectError::Refused(_)), "{url}: {error}");
-        for part in [
-            "maxmemory-policy is allkeys-",
-            "noeviction",
-            "allow_eviction=true",
-        ] {
-            assert!(error.to_string().contains(part), "{url}: {error}");
-        }
-        let client = connect(url + "?allow_eviction=true").await;
-        client.lock("a").await?.unlock().await?;
+    for url in [
+        servers[0].url(),
+        redisson_url(&servers[1]),
+        redlock_url(&proxies),
+    ] {
+        assert_is_refused_unless_allowed(url, "allkeys-").await?;
     }
     // Without a limit, the server evicts nothing.
     command(&servers[2], "CONFIG SET maxmemory 0");

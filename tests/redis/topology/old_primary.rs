@@ -3,7 +3,7 @@
 use std::mem::replace;
 use std::pin::pin;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use client_support::clients::connect_patiently;
 use futures_util::poll;
@@ -70,6 +70,39 @@ async fn holder_follows_its_name_to_the_promoted_replica() -> Result {
     assert!(rival.lock("a").try_lock().await?.is_none());
     guard.unlock().await?;
     assert!(rival.lock("a").try_lock().await?.is_some());
+    Ok(())
+}
+
+/// It expires on the old primary, where a rival's confirmation still counts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn hold_with_a_short_lease_is_not_extended_on_the_promoted_replica() -> Result {
+    let service = Service::start().await;
+    let client = connect(&service.name.url()).await;
+    let long = client.lock("a").lock().await?;
+    let short = client.lock("b").lease(2 * SECOND).await?;
+    service.promote();
+    with_timeout("the loss", short.lost()).await;
+
+    let rival = connect(&service.replica.url()).await;
+    assert!(rival.lock("a").try_lock().await?.is_none());
+    Ok(long.unlock().await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn idle_client_restores_a_record_that_the_promoted_replica_lacks() -> Result {
+    let service = Service::start().await;
+    let slot = SystemTime::now();
+    let runs = async |client: &Client| {
+        let work = async |_| Ok::<_, LockError>(());
+        client.lock("job").call_once(slot, work).await.map(|it| it.is_some())
+    };
+    let idle = connect(&service.name.url()).await;
+    service.replica.connection().ok(&["REPLICAOF", "NO", "ONE"]);
+    assert!(runs(&idle).await?);
+    service.promote();
+    assert!(!runs(&connect(&service.replica.url()).await).await?);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! A minimal client that follows the rules in `docs/protocol.md`.
+//! A minimal client that follows the rules in `src/protocol/mod.rs`.
 //!
 //! It does no I/O: each input carries the local time, and output accumulates in `outbox` and
 //! `notifications`. This file handles tasks, starting at [`Client::acquire`]; `inbound` handles

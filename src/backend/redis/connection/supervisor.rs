@@ -126,7 +126,8 @@ impl Supervisor {
             Err(_) => return BackendError::transient("connection timed out"),
         };
         if !self.history.has_connected()
-            && let Err(refusal) = config.eviction.admit(&established.eviction_policy)
+            && let Err(refusal) =
+                config.eviction.admit(&established.eviction_policy, config.protection())
         {
             return refusal;
         }
@@ -166,7 +167,7 @@ impl Supervisor {
         );
         identity.has_restarted = established.has_lost_scripts && self.history.has_connected();
         let node = self.node(&socket, identity);
-        let mut policy = PolicyWatch::new(config.eviction.clone());
+        let mut policy = PolicyWatch::new(config.eviction.clone(), config.protection());
         if self.channel.is_some() {
             self.apply_policy(&socket, &mut policy, established.eviction_policy);
         }

@@ -14,7 +14,7 @@ use super::supervisor::Supervisor;
 use super::sweep::Sweep;
 use super::{ConnectionEvent, Socket};
 use crate::backend::redis::epoch::keeper::Identity;
-use crate::backend::redis::eviction::{INFO_MEMORY, Policy, PolicyWatch, Protection};
+use crate::backend::redis::eviction::{INFO_MEMORY, Policy, PolicyWatch};
 use crate::protocol::BackendError;
 
 const POLICY_CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -45,13 +45,7 @@ impl Supervisor {
 
     /// Must precede the socket's first request. Returns whether the policy has changed.
     pub fn apply_policy(&self, socket: &Socket, watch: &mut PolicyWatch, policy: Policy) -> bool {
-        let is_reconnect = self.history.has_connected() && self.state.borrow().is_err();
-        let protection = match (&socket.config.epochs, is_reconnect) {
-            (Some(_), _) => Protection::Pin,
-            (None, false) => Protection::Warn,
-            (None, true) => Protection::AlreadyWarned,
-        };
-        let has_changed = watch.update(policy, &socket.config.address, protection);
+        let has_changed = watch.update(policy, &socket.config.address);
         if let Some(keeper) = self.keeper.as_ref().filter(|_| socket.config.eviction.pins_keys()) {
             keeper.pin_keys();
         }

@@ -74,7 +74,9 @@ fn check_memory(info: &str, protection: Protection) -> Check {
         Policy::KeysWithExpiry(name) if protection.has_epochs => Check::Passed(format!(
             "memory: maxmemory-policy {name} cannot evict held locks, which have no expiry"
         )),
-        Policy::AnyKey(name) if protection.allows_eviction => Check::Warning(evicts(name)),
+        Policy::KeysWithExpiry(name) | Policy::AnyKey(name) if protection.allows_eviction => {
+            Check::Warning(evicts(name))
+        }
         Policy::KeysWithExpiry(name) | Policy::AnyKey(name) => Check::Failed(evicts(name)),
         Policy::Hidden if protection.has_epochs => Check::Warning(
             "memory: no eviction policy reported (check that it is noeviction or volatile-*)"
@@ -185,6 +187,7 @@ mod tests {
         assert_eq!(verdict("noeviction", true, false), "failure");
         assert_eq!(verdict("volatile-lru", true, false), "ok");
         assert_eq!(verdict("volatile-lru", false, false), "failure");
+        assert_eq!(verdict("volatile-lru", false, true), "warning");
         assert_eq!(verdict("allkeys-lru", true, false), "failure");
         assert_eq!(verdict("allkeys-lru", true, true), "warning");
     }

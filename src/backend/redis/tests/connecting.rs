@@ -5,7 +5,6 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use support::frames::Frames;
-use support::logs;
 use support::proxy::Proxy;
 use support::server::{Server, free_port};
 use support::time::{eventually, with_timeout};
@@ -30,22 +29,6 @@ async fn selects_the_database_over_tcp_and_unix_sockets() {
         admin.ok(&["FLUSHALL"]);
     }
     eventually("all connections to close", || server.clients().is_empty()).await;
-}
-
-#[tokio::test]
-#[ignore = "needs Redis"]
-async fn redisson_format_warns_once_about_an_eviction_policy() {
-    let _collecting = logs::collect();
-    let server = Server::start_with(&["--maxmemory", "1gb", "--maxmemory-policy", "volatile-lru"]);
-    let mut client = TestClient::open(&server.url().replace("redis:", "redisson:"), "a");
-    client.wait_for_connection().await;
-    for _ in 0..2 {
-        server.connection().ok(&["CLIENT", "KILL", "TYPE", "pubsub"]);
-        client.wait_for_connection().await;
-    }
-    let mut warnings = logs::thread_lines();
-    warnings.retain(|line| line.contains("maxmemory-policy"));
-    assert_eq!(warnings.len(), 1);
 }
 
 #[tokio::test]
