@@ -184,6 +184,12 @@ impl Drop for LockTable {
     }
 }
 
+impl AsRef<str> for LockEntry {
+    fn as_ref(&self) -> &str {
+        &self.name
+    }
+}
+
 impl LockEntry {
     pub fn table(&self) -> &Arc<LockTable> {
         &self.table

@@ -285,3 +285,32 @@ async fn waiter_does_not_hide_an_unconfirmed_primary_from_another_task() {
         result = attempt => assert!(matches!(result, Ok(Err(LockError::Unavailable(_)))), "{result:?}"),
     }
 }
+
+/// The client cannot tell for how long the replica has been missing.
+#[tokio::test(start_paused = true)]
+async fn client_that_has_never_seen_the_replica_needs_a_confirmation_too() {
+    for seed in 0..PHASES {
+        let site = Site::replicated(Chooser::Name, seed);
+        site.node.promote(site.node.snapshot());
+        site.node.end_link(LinkEnd::Closed);
+        site.move_to_primary("holder");
+        let guard = site.acquire("a").await.unwrap();
+        sleep(up_to(2 * SECOND)).await;
+        site.cut_off_authority();
+        assert!(timeout(GATE, guard.lost()).await.is_ok(), "seed {seed}");
+        assert!(site.acquire("b").await.is_err(), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_that_is_about_to_expire_on_the_old_primary_cannot_be_kept() {
+    let site = Site::replicated(Chooser::Name, 0);
+    let long = site.acquire("long").await.unwrap();
+    let short = lock(&site.holder, Kind::Exclusive, "short").lease(SECOND).await.unwrap();
+    site.node.promote(site.node.snapshot());
+    site.move_to_primary("holder");
+    sleep(100 * MILLI).await;
+    assert!(short.is_held());
+    assert_eq!(short.keep_for(60 * SECOND).await, Err(LockError::Lost));
+    long.keep_for(60 * SECOND).await.unwrap();
+}

@@ -15,9 +15,9 @@ use crate::error::LockError;
 use crate::locks::Lock;
 use crate::node::{Node, SENTINEL};
 use crate::owner::Owner;
-use crate::protocol::Kind;
 use crate::protocol::timing::GATE;
-use crate::{MILLI, SECOND, transport};
+use crate::protocol::{BackendHandle, Kind};
+use crate::{MILLI, SECOND, shards, transport};
 
 const SINGLE: Kind = Kind::Semaphore { limit: 1 };
 
@@ -31,6 +31,17 @@ pub fn lock(client: &Arc<LockTable>, kind: Kind, name: &str) -> Lock {
     Lock::new(kind, [client.entry(name.to_owned())])
 }
 
+fn client(backend: BackendHandle, id: &str) -> Arc<LockTable> {
+    let config = SessionConfig {
+        client_id: id.to_owned(),
+        namespace: None,
+        lease: 30 * SECOND,
+        unavailable_after: 10 * SECOND,
+        min_cache_window: MIN_WINDOW,
+    };
+    LockTable::new(Session::start(backend, config), IdlePolicy::Release)
+}
+
 impl Site {
     fn new() -> Self {
         Self::hosted(Hosting::default(), 0)
@@ -39,17 +50,7 @@ impl Site {
     pub fn hosted(hosting: Hosting, seed: u64) -> Self {
         fastrand::seed(seed);
         let node = Node::with_epochs(SENTINEL.capabilities(), hosting);
-        let [holder, rival] = ["holder", "rival"].map(|id| {
-            let config = SessionConfig {
-                client_id: id.to_owned(),
-                namespace: None,
-                lease: 30 * SECOND,
-                unavailable_after: 10 * SECOND,
-                min_cache_window: MIN_WINDOW,
-            };
-            let session = Session::start(transport::open(&node, id), config);
-            LockTable::new(session, IdlePolicy::Release)
-        });
+        let [holder, rival] = ["holder", "rival"].map(|id| client(transport::open(&node, id), id));
         Self {
             node,
             holder,
@@ -202,4 +203,23 @@ async fn holder_reads_no_record_before_its_writer_is_back() {
         Ok::<_, LockError>(has_run)
     };
     assert!(!lock(&site.rival, Kind::Exclusive, "job").call(under_lock).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn multi_lock_keeps_its_timeout_at_the_gate_of_any_shard() {
+    for restarted in 0..2 {
+        let nodes =
+            [(); 2].map(|()| Node::with_epochs(SENTINEL.capabilities(), Hosting::default()));
+        let handles = nodes.iter().map(|node| transport::open(node, "holder")).collect();
+        let holder = client(shards::open(handles), "holder");
+        let both = Lock::all(["b", "c"].map(|name| lock(&holder, Kind::Exclusive, name)));
+        both.lock().await.unwrap().unlock().await.unwrap();
+        nodes[restarted].restart(Keys::new(), |_| MILLI).await;
+        sleep(100 * MILLI).await;
+        let outcome = timeout(SECOND, both.timeout(500 * MILLI).lock()).await;
+        assert!(
+            matches!(outcome, Ok(Err(LockError::Unavailable(_)))),
+            "{outcome:?}"
+        );
+    }
 }

@@ -193,9 +193,7 @@ impl Detector {
                     self.update(|standing| standing.on_replaced(Instant::now()));
                     authority.on_replaced();
                 }
-                Ok(Verdict::Unknown) | Err(_) => {
-                    self.update(|standing| standing.on_unanswered(Instant::now()));
-                }
+                Ok(Verdict::Unknown) | Err(_) => {}
             }
             sleep(RETRY_DELAY.saturating_sub(asked_at.elapsed())).await;
         }

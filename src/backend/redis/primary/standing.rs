@@ -19,8 +19,6 @@ const GRANT_WINDOW: Duration = Duration::from_millis(2500);
 const HOLD_WINDOW: Duration = GATE.saturating_sub(Duration::from_millis(250));
 /// How often the authority is asked. It leaves a holder 2 s of the gate to move and reclaim.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
-/// The same for a [suspected](Absence::Suspected) replica.
-const RARE_ASK_INTERVAL: Duration = Duration::from_millis(3500);
 /// It is longer than a holder's interval, so that a holder sends no further checks.
 const RECORD_CHECK_INTERVAL: Duration =
     WATCHDOG_INTERVAL.saturating_add(Duration::from_millis(100));
@@ -57,15 +55,6 @@ pub struct Report {
     pub acknowledged_until: Option<Instant>,
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Absence {
-    /// A replica is silent or gone.
-    Known { since: Instant },
-    /// The primary had a replica before this client came, perhaps an hour ago. If that is just being
-    /// promoted, the name is about to change. So the client watches the name, but gives up nothing.
-    Suspected { since: Instant },
-}
-
 /// A run of requests for a confirmation.
 #[derive(Clone, Copy)]
 struct Demand {
@@ -83,7 +72,8 @@ pub struct Standing {
     primary: Option<Primary>,
     replicas: usize,
     acknowledging: usize,
-    absence: Option<Absence>,
+    /// Since when a replica has been silent or gone, as far as this client knows.
+    absent_since: Option<Instant>,
     demand: Option<Demand>,
     answered_at: Option<Instant>,
     /// When the primary last ended a silence.
@@ -110,7 +100,7 @@ impl Standing {
             primary: None,
             replicas: 0,
             acknowledging: 0,
-            absence: None,
+            absent_since: None,
             demand: None,
             answered_at: None,
             woke_at: None,
@@ -131,20 +121,12 @@ impl Standing {
     }
 
     pub fn allows_grant(&self, now: Instant) -> bool {
-        let confirmed_at = match self.absence {
-            _ if self.primary().is_none() => return true,
-            Some(Absence::Suspected { .. }) => {
-                return self.confirmed_at.is_some_and(|at| now < at + HOLD_WINDOW);
-            }
-            Some(Absence::Known { since }) => self.confirmed_at.filter(|at| *at >= since),
-            None => self.confirmed_at,
-        };
-        confirmed_at.is_some_and(|at| now < at + GRANT_WINDOW)
+        self.primary().is_none() || self.confirmed_at.is_some_and(|at| now < at + GRANT_WINDOW)
     }
 
     /// Returns whether a replica is missing, and the authority has not made up for that.
     pub fn is_doubted(&self, now: Instant) -> bool {
-        self.absence.is_some() && !self.allows_grant(now)
+        self.absent_since.is_some() && !self.allows_grant(now)
     }
 
     /// Returns what the replicas may lack, from [`lapses_at`](Self::lapses_at) until a confirmation.
@@ -191,7 +173,7 @@ impl Standing {
 
     /// The primary keeps no stream, or hides it.
     pub fn on_unreplicated(&mut self) {
-        (self.primary, self.absence, self.has_lapsed) = (None, None, false);
+        (self.primary, self.absent_since, self.has_lapsed) = (None, None, false);
     }
 
     pub fn on_report(&mut self, report: Report, asked_at: Instant) {
@@ -202,24 +184,27 @@ impl Standing {
                 self.awaited > 0 && self.primary.is_some() && self.primary().is_none();
             self.predecessor_grants_until =
                 (!has_stopped && !has_awaited_all).then(|| asked_at + GRANT_WINDOW);
-            // A primary keeps a stream only if it has had a replica, or was one.
+            // A primary keeps a stream only if it has had a replica, or was one. That replica may be about
+            // to be promoted, unless the client has just followed a failover.
             let has_moved =
                 self.primary.as_ref().is_some_and(|it| it.address != report.primary.address);
-            self.absence = match self.chooser {
-                _ if report.connected > 0 => None,
-                Chooser::Name => Some(Absence::Suspected { since: asked_at }),
-                Chooser::Sentinels if !has_moved => Some(Absence::Known { since: asked_at }),
-                Chooser::Sentinels | Chooser::OtherPrimaries => None,
+            let may_lack_replica = match self.chooser {
+                Chooser::Name | Chooser::Sentinels => report.connected == 0 && !has_moved,
+                Chooser::OtherPrimaries => false,
             };
-            self.replicas = report.connected.max(self.absence.is_some().into());
+            self.absent_since = may_lack_replica.then_some(asked_at);
+            self.replicas = report.connected.max(may_lack_replica.into());
             (self.primary, self.confirmed_at) = (Some(report.primary), None);
         }
         self.acknowledging = report.acknowledging;
         self.replicas = self.replicas.max(report.acknowledging);
         if self.acknowledging < self.replicas {
-            self.absence.get_or_insert(Absence::Known { since: asked_at });
+            if self.absent_since.is_none() {
+                self.absent_since = Some(asked_at);
+                self.confirmed_at.take_if(|at| *at < asked_at);
+            }
         } else {
-            self.absence = None;
+            self.absent_since = None;
             if let Some(time) = report.acknowledged_until {
                 self.unreplicated = LostWrites::Since(time);
                 self.unreplicated_record.take_if(|written_at| *written_at <= time);
@@ -241,24 +226,15 @@ impl Standing {
         if let Some(demand) = &mut self.demand {
             demand.unmet_since.take_if(|at| *at <= asked_at);
         }
-        if let Some(Absence::Known { since } | Absence::Suspected { since }) = self.absence
-            && since + FORGET_AFTER <= asked_at
-        {
-            (self.replicas, self.absence) = (self.acknowledging, None);
+        if self.absent_since.is_some_and(|since| since + FORGET_AFTER <= asked_at) {
+            (self.replicas, self.absent_since) = (self.acknowledging, None);
         }
     }
 
     /// The authority names another server.
     pub fn on_replaced(&mut self, now: Instant) {
         self.confirmed_at = None;
-        self.absence = Some(Absence::Known { since: now });
-    }
-
-    /// The authority has given no answer.
-    pub fn on_unanswered(&mut self, asked_at: Instant) {
-        if matches!(self.absence, Some(Absence::Suspected { .. })) {
-            self.on_confirmed(asked_at);
-        }
+        self.absent_since = Some(now);
     }
 
     /// Nothing listens at this address.
@@ -279,18 +255,16 @@ impl Standing {
     /// Returns when to ask the authority, unless something changes before.
     pub fn ask_at(&self, now: Instant) -> Option<Instant> {
         let unmet_since = self.primary().and(self.unmet_since(now))?;
-        let after = |interval| self.confirmed_at.map_or(now, |at| at + interval);
-        Some(match self.absence {
-            Some(Absence::Suspected { .. }) => after(RARE_ASK_INTERVAL),
-            Some(Absence::Known { since }) if self.confirmed_at < Some(since) => now,
-            Some(Absence::Known { .. }) => after(ASK_INTERVAL),
-            None => after(ASK_INTERVAL).max(unmet_since + PATIENCE),
+        let due = self.confirmed_at.map_or(now, |at| at + ASK_INTERVAL);
+        Some(match self.absent_since {
+            Some(_) => due,
+            None => due.max(unmet_since + PATIENCE),
         })
     }
 
     /// Returns when holds have to fall back, unless something changes before.
     pub fn lapses_at(&self, now: Instant, round_trip: Duration) -> Option<Instant> {
-        if self.has_lapsed || matches!(self.absence, Some(Absence::Suspected { .. })) {
+        if self.has_lapsed {
             return None;
         }
         // After a pause of this process, the server gets a chance to reply first.

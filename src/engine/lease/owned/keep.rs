@@ -59,6 +59,13 @@ impl OwnedTicket {
             };
             match self.session.backend.call(step, &request).await {
                 Ok(Reply::Number(since)) => request.since = Some(since),
+                // As in `extend`. The caller's drop releases the kept hold.
+                Ok(Reply::Granted(_))
+                    if self.session.backend.time_left_to_old_primary(&request.lock)
+                        > lease_end - ticket.now() =>
+                {
+                    break LossReason::Unconfirmed;
+                }
                 Ok(Reply::Granted(_)) => {
                     return Ok(KeptCopy {
                         expires_at: Mutex::new(ticket.now() + request.lease),

@@ -247,17 +247,17 @@ impl OwnedTicket {
             Err(error) if error.is_recovering() => {
                 Ok(Step::Retry(self.pause_during_recovery(requests.sent_at)))
             }
-            // Any reply ends the outage that the lock's waiters share. But a server whose grants do not
-            // count still answers their rechecks.
-            Err(error) if requests.sent_at - failing_since > requests.outage_limit => {
-                Err(error.into())
-            }
-            Err(BackendError::Transient(_)) => {
-                requests.failing_since = Some(failing_since);
+            Err(error @ BackendError::Transient(_)) => {
                 // An outage that began late must not extend the wait by its full limit.
                 if requests.sent_at > wait.deadline {
                     requests.outage_limit = requests.outage_limit.min(MIN_OUTAGE);
                 }
+                // Any reply ends the outage that the lock's waiters share. But a server whose grants
+                // do not count still answers their rechecks.
+                if requests.sent_at - failing_since > requests.outage_limit {
+                    return Err(error.into());
+                }
+                requests.failing_since = Some(failing_since);
                 Ok(Step::Retry(RETRY_DELAY))
             }
             Err(error) => Err(error.into()),
@@ -354,7 +354,7 @@ impl OwnedTicket {
         *self.in_flight() = None;
         match reply {
             Ok(_) => self.session.link.on_reply(),
-            // The first name of a multi-lock can be on another shard, so its idle timeout needs a reply.
+            // A server that waits for its holders has replied.
             Err(ref error) if error.is_recovering() => self.session.link.on_reply(),
             Err(_) => self.session.link.on_failure(),
         }

@@ -10,6 +10,7 @@
 //! Nor is a server that waits for its holders after a loss of data. A timeout then ends on time, with
 //! that reason, but a single attempt has no time of its own to keep, and waits for its answer.
 
+use std::ops::Deref;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -44,7 +45,7 @@ impl Replies {
         deadline: Instant,
         is_single_attempt: bool,
         backend: &dyn Backend,
-        name: &str,
+        names: &[impl Deref<Target: AsRef<str>>],
     ) -> LockError {
         if let Some(delay) = (deadline - Instant::now()).checked_sub(LEAD_TIME) {
             sleep(delay).await;
@@ -53,12 +54,14 @@ impl Replies {
         while idle_checks < IDLE_CHECKS {
             let replies = self.0.load(Relaxed);
             sleep(CHECK_INTERVAL).await;
-            if backend.is_recovering(name) {
+            if names.iter().any(|name| backend.is_recovering((**name).as_ref())) {
                 if !is_single_attempt && deadline <= Instant::now() {
                     return BackendError::recovering().into();
                 }
                 idle_checks = 0;
-            } else if self.0.load(Relaxed) != replies && backend.accepts_requests_for(name) {
+            } else if self.0.load(Relaxed) != replies
+                && names.iter().all(|name| backend.accepts_requests_for((**name).as_ref()))
+            {
                 // On a cluster, the replies may all come from other shards.
                 idle_checks = 0;
             } else {

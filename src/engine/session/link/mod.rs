@@ -4,6 +4,7 @@ pub mod handshake;
 mod idle_timeout;
 mod outage;
 
+use std::ops::Deref;
 use std::pin::{Pin, pin};
 use std::process;
 use std::sync::Arc;
@@ -95,13 +96,13 @@ impl Link {
         with_timers(pin!(attempts)).await.inspect(|_| self.on_reply())
     }
 
-    /// Awaits `operation` on the lock `name`, but fails soon after `deadline` if the backend has
+    /// Awaits `operation` on the locks `names`, but fails soon after `deadline` if the backend has
     /// [stopped replying](idle_timeout). `limit` is the timeout that ends then.
     pub async fn with_idle_timeout<T>(
         &self,
         deadline: Instant,
         limit: Duration,
-        name: &str,
+        names: &[impl Deref<Target: AsRef<str>>],
         operation: Pin<&mut impl Future<Output = Result<T, LockError>>>,
     ) -> Result<T, LockError> {
         let is_single_attempt = limit.is_zero();
@@ -109,7 +110,7 @@ impl Link {
             biased;
             result = operation => result,
             // Boxed, and only if the operation has to wait, to keep every acquire's future small.
-            error = async { Box::pin(self.replies.idle_timeout(deadline, is_single_attempt, &*self.backend, name)).await } => Err(error),
+            error = async { Box::pin(self.replies.idle_timeout(deadline, is_single_attempt, &*self.backend, names)).await } => Err(error),
         }
     }
 
