@@ -21,7 +21,8 @@
     ARGV[3]   `began` of the last epoch in which the client has finished reclaiming, or nothing
     ARGV[4]   the client's channel
     ARGV[5]   the channel of all clients
-    ARGV[6]   `pin`, if a new key must not be evicted for a while
+    ARGV[6]   `pin`, if a new key must not be evicted during its wait. Without ARGV[2], the former key
+              may have been evicted, so the pin lasts longer
 
   Output, an array:
     missing
@@ -101,7 +102,7 @@ elseif not began or is_replaced or has_clock_stepped_back then
   began = format_int(now)
   close(begin == 'brief' and 'brief' or 'full')
   if ARGV[6] == 'pin' then
-    pinned = now + PINNED_TIME
+    pinned = now + (earlier == '' and PINNED_TIME or FULL_WAIT)
     write('pinned', format_int(pinned))
   end
 end

@@ -10,7 +10,7 @@ use support::time::{eventually, with_timeout_after};
 use support::worker::{self, Worker, report};
 use tokio::time::sleep;
 
-use super::deployment::{Deployment, VOLATILE_LRU, time_to_live};
+use super::deployment::{Deployment, VOLATILE_LRU, epoch_field, time_to_live, wait_for_gate};
 use crate::harness::{command, connect};
 use crate::{MILLI, Result, SECOND};
 
@@ -125,5 +125,23 @@ async fn unused_namespace_leaves_only_keys_with_an_expiry() -> Result {
         keys.retain(|key| server.connection().ok(&["PTTL", key]).int() == -1);
         assert_eq!(keys, [""; 0], "{settings:?}");
     }
+    Ok(())
+}
+
+/// Its eviction would start the wait again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn epoch_is_pinned_for_the_wait_after_a_restart() -> Result {
+    let mut server = Server::start_with(&VOLATILE_LRU);
+    let client = connect(server.url()).await;
+    let _guard = client.lock("a").await?;
+    server.restart();
+    let field = |name| epoch_field(&server, "lockwright", name)?.parse::<i64>().ok();
+    eventually("a new epoch", || field("began").is_some()).await;
+    assert_eq!(field("pinned"), field("began").map(|it| it + 4_000_000));
+
+    wait_for_gate(&client).await?;
+    let key = command(&server, "KEYS *epoch*").strings().concat();
+    assert!(command(&server, &format!("PTTL {key}")).int() > 0);
     Ok(())
 }

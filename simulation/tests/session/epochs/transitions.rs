@@ -141,7 +141,7 @@ fn refusal_in_an_open_epoch_shows_that_the_script_cannot_read_its_key() {
 }
 
 #[test]
-fn epoch_key_is_pinned_only_after_a_loss_on_the_same_socket() {
+fn epoch_key_is_pinned_only_after_a_loss() {
     let mut gate = Gate::default();
     gate.pin_keys();
     assert!(!gate.ask().must_pin);
@@ -149,7 +149,7 @@ fn epoch_key_is_pinned_only_after_a_loss_on_the_same_socket() {
     assert_eq!(argument(&gate), "p- 0000000000000001 key");
     assert!(gate.ask().must_pin);
     gate.on_disconnected();
-    assert!(!gate.ask().must_pin);
+    assert!(gate.ask().must_pin);
 }
 
 #[test]

@@ -114,7 +114,7 @@ pub struct Gate {
 pub struct Question {
     pub earlier: Option<i64>,
     pub recovered: Option<i64>,
-    /// The server has lost the key before, perhaps by eviction.
+    /// The server evicts keys, and has lost the one that the client knew.
     pub must_pin: bool,
 }
 
@@ -132,7 +132,7 @@ impl Gate {
         Question {
             earlier: recovered.filter(|_| self.is_returning),
             recovered,
-            must_pin: self.pins_keys && recovered.is_some() && !self.is_returning,
+            must_pin: self.pins_keys && recovered.is_some(),
         }
     }
 
