@@ -61,7 +61,7 @@ impl Detector {
 
     fn with_state(state: State) -> Self {
         Self {
-            is_needed: AtomicBool::new(state.standing.primary().is_some()),
+            is_needed: AtomicBool::new(state.standing.needs_confirmations()),
             state: Mutex::new(state),
             changed: Notify::new(),
         }
@@ -227,7 +227,7 @@ impl Detector {
     fn update<T>(&self, change: impl FnOnce(&mut Standing) -> T) -> T {
         let mut state = self.state();
         let output = change(&mut state.standing);
-        let is_needed = state.standing.primary().is_some();
+        let is_needed = state.standing.needs_confirmations();
         let was_needed = self.is_needed.swap(is_needed, Relaxed);
         drop(state);
         if is_needed || was_needed {

@@ -71,6 +71,7 @@ pub struct Standing {
     /// `None` unless the server has a replication stream.
     primary: Option<Primary>,
     replicas: usize,
+    connected: usize,
     acknowledging: usize,
     /// Since when a replica has been silent or gone, as far as this client knows.
     absent_since: Option<Instant>,
@@ -99,6 +100,7 @@ impl Standing {
             awaited: awaited.into(),
             primary: None,
             replicas: 0,
+            connected: 0,
             acknowledging: 0,
             absent_since: None,
             demand: None,
@@ -115,13 +117,19 @@ impl Standing {
         }
     }
 
-    /// Returns the server that needs confirmations, if a promotion could lose one of its grants.
+    /// Returns the server, if a promotion could lose one of its grants.
     pub fn primary(&self) -> Option<&Primary> {
         self.primary.as_ref().filter(|_| self.replicas > self.awaited)
     }
 
+    /// Returns whether grants need a confirmation. A server with a stream can regain a replica at any
+    /// time, as it does after a failover. Until then, each of its reports confirms it.
+    pub fn needs_confirmations(&self) -> bool {
+        self.primary().is_some() || self.primary.is_some() && self.awaited == 0
+    }
+
     pub fn allows_grant(&self, now: Instant) -> bool {
-        self.primary().is_none() || self.confirmed_at.is_some_and(|at| now < at + GRANT_WINDOW)
+        !self.needs_confirmations() || self.confirmed_at.is_some_and(|at| now < at + GRANT_WINDOW)
     }
 
     /// Returns whether a replica is missing, and the authority has not made up for that.
@@ -141,7 +149,7 @@ impl Standing {
 
     /// Returns whether a request that is sent now needs a health check beside it.
     pub fn needs_refresh(&self, now: Instant) -> bool {
-        self.primary().is_some() && self.demand.is_none_or(|it| it.latest + REFRESH_AFTER <= now)
+        self.needs_confirmations() && self.demand.is_none_or(|it| it.latest + REFRESH_AFTER <= now)
     }
 
     /// The client holds a lock or wants one, and has requested a health check.
@@ -196,7 +204,11 @@ impl Standing {
             self.replicas = report.connected.max(may_lack_replica.into());
             (self.primary, self.confirmed_at) = (Some(report.primary), None);
         }
-        self.acknowledging = report.acknowledging;
+        // One that has attached since the last report may already be cut off.
+        if report.connected > self.connected {
+            self.replicas = self.replicas.max(report.connected);
+        }
+        (self.connected, self.acknowledging) = (report.connected, report.acknowledging);
         self.replicas = self.replicas.max(report.acknowledging);
         if self.acknowledging < self.replicas {
             if self.absent_since.is_none() {
@@ -278,5 +290,37 @@ impl Standing {
 
     fn unmet_since(&self, now: Instant) -> Option<Instant> {
         self.demand.filter(|it| now < it.latest + IDLE_AFTER)?.unmet_since
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_client_notices_the_replicas_that_a_new_primary_has_gained() {
+        let report = |address: &str, connected, acknowledging| Report {
+            primary: Primary {
+                address: address.to_owned(),
+                stream_id: address.to_owned(),
+            },
+            connected,
+            acknowledging,
+            acknowledged_until: None,
+        };
+        for chooser in [Chooser::Sentinels, Chooser::OtherPrimaries] {
+            let (mut standing, moved_at) = (Standing::new(chooser, 0), Instant::now());
+            standing.on_report(report("old", 2, 2), moved_at);
+            standing.on_report(report("new", 0, 0), moved_at);
+            assert!(standing.allows_grant(moved_at));
+
+            let later = moved_at + Duration::from_secs(10);
+            assert!(standing.needs_refresh(later) && !standing.allows_grant(later));
+            standing.on_demand(later);
+            assert_eq!(standing.lapses_at(later, Duration::ZERO), None);
+            standing.on_report(report("new", 2, 0), later);
+            assert!(!standing.allows_grant(later));
+            assert_eq!(standing.ask_at(later), Some(later));
+        }
     }
 }
