@@ -104,6 +104,14 @@ impl Failover {
         url.replace("redis://", "redis-cluster://moved:secret@")
     }
 
+    /// Sends new connections to the new primary, as a host name does that has moved.
+    pub fn move_name(&self) {
+        let Front::Proxy(proxy) = &self.front else {
+            panic!("only a proxy can stand for a host name")
+        };
+        proxy.redirect_after(0, self.new_primary().port());
+    }
+
     /// Kills the old primary, and sends its clients to the new one.
     pub fn finish(&mut self) {
         self.servers[0].kill();

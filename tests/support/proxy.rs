@@ -2,6 +2,7 @@
 //! requests that match a pattern. It runs on its own threads, independent of the runtime under
 //! test.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
@@ -61,6 +62,8 @@ struct State {
     /// Per direction: the initial [`Pipe::byte_budget`] of new connections.
     initial_budget: [AtomicI64; 2],
     redirect: Mutex<Option<(usize, u16)>>,
+    /// For each port that the server announces, the one that the client is told.
+    translations: Mutex<BTreeMap<u16, u16>>,
     rules: Mutex<Vec<FaultRule>>,
     captured: Mutex<Vec<Vec<u8>>>,
     links: Mutex<Vec<Arc<Link>>>,
@@ -97,6 +100,7 @@ impl Proxy {
             drop_on_new: Default::default(),
             initial_budget: [-1, -1].map(AtomicI64::new),
             redirect: Mutex::default(),
+            translations: Mutex::default(),
             rules: Mutex::default(),
             captured: Mutex::default(),
             links: Mutex::default(),
@@ -140,6 +144,14 @@ impl Proxy {
     /// Sets whether Redis appears to have been up for a day. Redlock then need not wait for it.
     pub fn fake_uptime(&self, fakes: bool) {
         self.state.fakes_uptime.store(fakes, Ordering::SeqCst);
+    }
+
+    /// Replaces a port in the server's replies. A Sentinel then directs the clients of this proxy
+    /// along other routes than its other clients, so that a partition can separate them.
+    pub fn translate_port(&self, announced: u16, replacement: u16) {
+        // Otherwise, the length of a bulk string would change.
+        assert_eq!(announced.ilog10(), replacement.ilog10());
+        self.state.translations.lock().unwrap().insert(announced, replacement);
     }
 
     /// Adds a fixed latency in each direction.
@@ -337,6 +349,9 @@ fn pump(link: &Link, direction: Direction, state: &State) {
         if direction == Direction::ToClient && state.fakes_uptime.load(Ordering::SeqCst) {
             overwrite_uptime(&mut bytes[..read]);
         }
+        if direction == Direction::ToClient {
+            state.translate_ports(&mut bytes[..read]);
+        }
         let forwarded = match direction {
             Direction::ToServer => state.apply_faults(link, frames.push(&bytes[..read])),
             Direction::ToClient => state.drop_messages(&bytes[..read]),
@@ -370,6 +385,19 @@ impl State {
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
         shortest + (*rng >> 33) % (jitter + 1)
+    }
+
+    fn translate_ports(&self, reply: &mut [u8]) {
+        let translations = self.translations.lock().unwrap();
+        if translations.is_empty() {
+            return;
+        }
+        for word in reply.split_mut(|byte| !byte.is_ascii_alphanumeric()) {
+            let is_named = |(port, _): &(&u16, _)| port.to_string().as_bytes() == word;
+            if let Some((_, replacement)) = translations.iter().find(is_named) {
+                word.copy_from_slice(replacement.to_string().as_bytes());
+            }
+        }
     }
 
     /// Applies the fault rules to `requests` and returns the bytes to forward.

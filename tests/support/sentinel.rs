@@ -102,7 +102,14 @@ impl Group {
         let primary = start_primary();
         let replica_servers: Vec<_> = (0..replicas).map(|_| start_replica(&primary)).collect();
         let servers: Vec<_> = [primary].into_iter().chain(replica_servers).collect();
-        let to = format!("127.0.0.1 {}", servers[0].port());
+        let port = servers[0].port();
+        Self::monitor(servers, port).await
+    }
+
+    /// Starts the Sentinels for a primary and its replicas. They reach the primary on `port`, which
+    /// can be that of a proxy.
+    pub async fn monitor(servers: Vec<Server>, port: u16) -> Self {
+        let (to, replicas) = (format!("127.0.0.1 {port}"), servers.len() - 1);
         wait_for_replicas(&servers[0], replicas).await;
         let sentinels: Vec<_> = (0..3).map(|_| Sentinel::start(&to, "")).collect();
         for sentinel in &sentinels {
