@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use anyhow::bail;
 use distkit::lock::{LockOptions, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redis::aio::{ConnectionLike, ConnectionManager};
 use redis::{Cmd, Script, Value};
@@ -87,6 +88,31 @@ impl Locks for Distkit {
             DistkitGuard::Write(guard) => _ = guard.release().await?,
         }
         Ok(())
+    }
+}
+
+#[derive(Clone)]
+pub struct Redissun(pub redissun::Client);
+
+impl Locks for Redissun {
+    type Held = redissun::LockGuard;
+
+    async fn lock(&self, name: &str, mode: Mode) -> Result<redissun::LockGuard> {
+        Ok(match mode {
+            Mode::Plain => self.0.lock(name).lock().await?,
+            Mode::Fair => self.0.fair_lock(name).lock().await?,
+            Mode::Read => self.0.rw_lock(name).read().await?,
+            Mode::Write => self.0.rw_lock(name).write().await?,
+            Mode::Permit { .. } => bail!("redissun's permits have no lease, and are not compared"),
+        })
+    }
+
+    async fn unlock(&self, held: redissun::LockGuard) -> Result {
+        Ok(held.unlock().await?)
+    }
+
+    fn drop_guard(&self, held: redissun::LockGuard) {
+        drop(held);
     }
 }
 

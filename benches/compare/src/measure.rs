@@ -8,7 +8,7 @@ use redis::cluster::ClusterClient;
 
 use crate::Result;
 use crate::arrivals::Schedule;
-use crate::locks::{Distkit, Rslock, SetNx};
+use crate::locks::{Distkit, Redissun, Rslock, SetNx};
 use crate::runner::CLUSTER_PREFIX;
 use crate::workload::{Form, Locks, Measurement, Round, Workload};
 
@@ -97,6 +97,11 @@ async fn measure(library: &str, port: &str, count: usize, job: Job<'_>) -> Resul
         }
         "distkit" => {
             let client = async || Ok(Distkit(open()?.get_connection_manager().await?));
+            job.run(&connect(count, client).await?).await
+        }
+        "redissun" => {
+            let builder = redissun::Client::builder().url(our_url);
+            let client = async || Ok(Redissun(builder.clone().build().await?));
             job.run(&connect(count, client).await?).await
         }
         "rslock" => {

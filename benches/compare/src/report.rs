@@ -118,7 +118,18 @@ impl Results {
                 ]
             },
         );
-        [self.write_headlines(), ratios].join("\n")
+        [self.write_headlines(), ratios, self.ratios_to_redissun()].join("\n")
+    }
+
+    /// It is the closest alternative in Rust, so its ratios matter where it is not the fastest too.
+    fn ratios_to_redissun(&self) -> String {
+        let ([call, write, _], [_, redissun, ..]) = (&FORMS, &ALTERNATIVES);
+        let columns = [call.title, write.title];
+        table(self.comparison, "Rates beside redissun", &columns, |row| {
+            [call, write]
+                .map(|form| Some(self.speedup(row, form, redissun)?.to_string()))
+                .into()
+        })
     }
 
     /// Each cell has the medians over all runs, and the range of the 99th percentile.

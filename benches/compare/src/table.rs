@@ -113,8 +113,9 @@ pub const FORMS: [Library; 3] = [
     ),
 ];
 
-pub const ALTERNATIVES: [Library; 7] = [
+pub const ALTERNATIVES: [Library; 8] = [
     Library::new("SET NX", "set-nx", Program::RustWithFred),
+    Library::new("redissun", "redissun", Program::RustWithFred),
     Library::new("rslock", "rslock", Program::RustWithFred),
     Library::new("distkit", "distkit", Program::RustWithFred),
     Library::new("redislock", "redislock", Program::Go),
@@ -211,18 +212,19 @@ impl Library {
     pub fn workload(&self, row: &Row) -> Option<Workload> {
         let is_ours = !self.is_alternative();
         let is_baseline = self.id == "set-nx";
-        let has_every_kind = is_ours || self.id == "Redisson";
+        let is_redissun = self.id == "redissun";
+        let has_every_kind = is_ours || is_redissun || self.id == "Redisson";
         let is_supported = match row.workload {
             // These are the libraries that do not poll.
             Workload::Arrivals => {
-                is_ours || matches!(self.id, "eager-set-nx" | "rueidislock" | "Redisson")
+                has_every_kind || matches!(self.id, "eager-set-nx" | "rueidislock")
             }
             _ if self.id == EAGER_SET_NX.id || (is_baseline && !row.has_baseline) => false,
-            _ if row.target == Target::Cluster => is_ours || is_baseline,
+            _ if row.target == Target::Cluster => is_ours || is_baseline || is_redissun,
             // The baseline has no read lock, so each of its tasks gets an uncontended one.
             Workload::Read | Workload::Mixed if is_baseline => return Some(Workload::Fresh),
             Workload::Read | Workload::Mixed => has_every_kind || self.id == "distkit",
-            Workload::Dropped => is_ours || is_baseline,
+            Workload::Dropped => is_ours || is_baseline || is_redissun,
             Workload::With | Workload::Permits => is_ours,
             Workload::Fair | Workload::Reenter => has_every_kind,
             Workload::Fresh | Workload::Hot | Workload::Work | Workload::Handoff => true,
