@@ -1,7 +1,7 @@
 //! What a loss of data or a failover does to held locks, in each library with its defaults.
 //!
-//! A *trial* takes one library through one fault, on servers of its own. Trials mostly wait, so all
-//! trials of a run take place at the same time. Run it through `scripts/bench --safety`.
+//! A *trial* takes one library through one fault, on servers of its own. Trials mostly wait, so
+//! those of a run take place side by side. Run it through `scripts/bench --safety`.
 
 mod deployment;
 mod journal;
@@ -12,6 +12,7 @@ mod trial;
 
 use std::collections::BTreeMap;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
@@ -22,6 +23,8 @@ use crate::trial::Trial;
 
 const USAGE: &str = "usage: scripts/bench --safety [FAULTS [LIBRARIES]]";
 const RUNS: usize = 3;
+/// Faults that begin together would overload a small machine, and prolong each other's pauses.
+const STAGGER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Cell {
@@ -97,13 +100,17 @@ fn run(cells: &[Cell], number: usize) -> Result<Vec<Outcome>> {
     };
     let trials: Vec<_> = cells.iter().map(prepare).collect::<Result<_>>()?;
     thread::scope(|scope| {
-        let start = |trial: Trial| scope.spawn(|| trial.run(runtime.handle()));
-        let threads: Vec<_> = trials.into_iter().map(start).collect();
+        let start = |trial: Trial| {
+            thread::sleep(STAGGER);
+            scope.spawn(|| trial.run(runtime.handle()))
+        };
+        // The last faults take the longest.
+        let threads: Vec<_> = trials.into_iter().rev().map(start).collect();
         let finish = |(thread, cell): (thread::ScopedJoinHandle<_>, &Cell)| {
             let outcome = thread.join().unwrap_or_else(|_| Err(anyhow!("the trial panicked")));
             outcome.with_context(|| cell.to_string())
         };
-        threads.into_iter().zip(cells).map(finish).collect()
+        threads.into_iter().rev().zip(cells).map(finish).collect()
     })
 }
 
