@@ -209,6 +209,25 @@ async fn primary_without_its_replica_keeps_working_at_maxclients() -> Result {
     Ok(())
 }
 
+/// Until the replica has synchronized, the server has a stream that nothing acknowledges.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn first_replica_of_a_server_ends_no_hold() -> Result {
+    let primary = Server::start_with(&[
+        "--repl-diskless-sync",
+        "yes",
+        "--repl-diskless-sync-delay",
+        "5",
+    ]);
+    let client = connect(&primary.url()).await;
+    let guard = client.lock("a").lock().await?;
+    assert!(timeout(LONG_STALL, guard.lost()).await.is_err());
+    let _replica = start_replica(&primary);
+    assert!(timeout(LONG_STALL, guard.lost()).await.is_err());
+    wait_for_replicas(&primary, 1).await;
+    Ok(guard.unlock().await?)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn holder_waits_for_a_primary_that_refuses_connections() -> Result {

@@ -185,6 +185,7 @@ impl Standing {
     }
 
     pub fn on_report(&mut self, report: Report, asked_at: Instant) {
+        let was_exempt = self.primary().is_none();
         let has_stopped = take(&mut self.has_stopped);
         if self.primary.as_ref() != Some(&report.primary) {
             // With `replicas`, a grant of the former primary would have needed this server.
@@ -228,6 +229,13 @@ impl Standing {
             // The replicas can take longer than the client to return from a stall.
             false => self.holds_in_silence_until.min(self.woke_at.map(|at| at + PATIENCE)),
         };
+        // Holds have needed no confirmation so far, so their time to get one starts now.
+        if was_exempt {
+            self.holds_until = self.holds_until.max(Some(asked_at + HOLD_WINDOW));
+            if let Some(demand) = &mut self.demand {
+                demand.unmet_since = demand.unmet_since.and(self.answered_at);
+            }
+        }
     }
 
     /// No other server had been promoted at this time.
@@ -297,9 +305,10 @@ impl Standing {
 mod tests {
     use super::*;
 
-    #[test]
-    fn idle_client_notices_the_replicas_that_a_new_primary_has_gained() {
-        let report = |address: &str, connected, acknowledging| Report {
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn report(address: &str, connected: usize, acknowledging: usize) -> Report {
+        Report {
             primary: Primary {
                 address: address.to_owned(),
                 stream_id: address.to_owned(),
@@ -307,14 +316,49 @@ mod tests {
             connected,
             acknowledging,
             acknowledged_until: None,
-        };
+        }
+    }
+
+    /// A first replica or a backup starts a stream, and its snapshot can stall the server.
+    #[test]
+    fn holder_has_time_for_its_first_confirmation() {
+        for (chooser, connected) in [
+            (Chooser::Name, 0),
+            (Chooser::Sentinels, 0),
+            (Chooser::OtherPrimaries, 1),
+        ] {
+            for (stall, time_left) in [(0, HOLD_WINDOW), (10, PATIENCE)] {
+                let (mut standing, mut now) = (Standing::new(chooser, 0), Instant::now());
+                for _ in 0..20 {
+                    standing.on_demand(now);
+                    standing.on_answered(now);
+                    standing.on_unreplicated();
+                    now += SECOND;
+                }
+                let asked_at = now;
+                standing.on_demand(now);
+                for _ in 0..stall {
+                    now += SECOND;
+                    standing.on_demand(now);
+                }
+                standing.on_answered(now);
+                standing.on_report(report("a", connected, 0), asked_at);
+                assert_eq!(standing.ask_at(now), Some(now));
+                let lapses_at = standing.lapses_at(now, Duration::ZERO);
+                assert_eq!(lapses_at, Some(now + time_left), "{chooser:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn idle_client_notices_the_replicas_that_a_new_primary_has_gained() {
         for chooser in [Chooser::Sentinels, Chooser::OtherPrimaries] {
             let (mut standing, moved_at) = (Standing::new(chooser, 0), Instant::now());
             standing.on_report(report("old", 2, 2), moved_at);
             standing.on_report(report("new", 0, 0), moved_at);
             assert!(standing.allows_grant(moved_at));
 
-            let later = moved_at + Duration::from_secs(10);
+            let later = moved_at + 10 * SECOND;
             assert!(standing.needs_refresh(later) && !standing.allows_grant(later));
             standing.on_demand(later);
             assert_eq!(standing.lapses_at(later, Duration::ZERO), None);
