@@ -209,6 +209,32 @@ async fn primary_without_its_replica_keeps_working_at_maxclients() -> Result {
     Ok(())
 }
 
+/// Each confirmation takes a new connection, and so lasts longer than the pause between two of them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn distant_primary_keeps_working_without_its_replica() -> Result {
+    let keeps_working = async |delay_at_first: Duration, delay: Duration| -> Result {
+        let mut service = Service::start().await;
+        connect(&service.primary.url()).await.close().await;
+        service.name.delay(delay_at_first);
+        let client = connect(&service.name.url()).await;
+        let old = client.lock("a").lock().await?;
+        service.name.delay(delay);
+        assert!(timeout(LONG_STALL, old.lost()).await.is_err());
+        let young = hold_unreplicated(&client, &mut service.replica).await?;
+        assert!(timeout(LONG_STALL, young.lost()).await.is_err());
+        assert!(client.lock("c").try_lock().await?.is_some());
+        old.unlock().await?;
+        Ok(young.unlock().await?)
+    };
+    tokio::try_join!(
+        keeps_working(SECOND / 2, SECOND / 2),
+        keeps_working(SECOND / 5, SECOND / 5),
+        keeps_working(Duration::ZERO, SECOND / 5),
+    )?;
+    Ok(())
+}
+
 /// Until the replica has synchronized, the server has a stream that nothing acknowledges.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]

@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::cluster_state;
 use super::handshake::{self, Established, Loading};
 use super::health::{FAILING_OVER, Health, HealthCheck};
+use super::identity;
 use super::reauthenticate::keep_authenticated;
 use super::redial::Redial;
 use super::{ConnectionEvent, Listener, Socket, State};
-use super::{identity, name};
 use crate::backend::history::ConnectionHistory;
 use crate::backend::redis::config::{Discovery, RESPONSE_TIMEOUT, ServerConfig};
 use crate::backend::redis::driver::{CONNECT_TIMEOUT, Message, Subscription};
@@ -236,7 +236,7 @@ impl Supervisor {
                 connection.round_trip_time(),
             );
             if is_named {
-                detector.on_confirmed(name::reached_at(started_at, connection));
+                detector.on_confirmed(started_at);
             }
         }
         lost

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::authority::{Authority, Verdict};
-use super::standing::{Primary, Report, Standing};
+use super::standing::{ASK_INTERVAL, Primary, Report, Standing};
 use crate::protocol::LostWrites;
 
-/// How long a grant waits for a confirmation, and half of what the authority has for its answer. Both
-/// grow with the round trip.
+/// How long a grant waits for a confirmation. It grows with the round trip.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(400);
 /// How long a question has before another is started beside it. One lost packet can hang a lookup for 5 s.
@@ -32,55 +31,42 @@ pub const UNCONFIRMED: &str = "the server may no longer be the primary: a replic
 
 /// The standing of one connection's primary, through all its sockets.
 pub struct Detector {
-    state: Mutex<State>,
+    standing: Mutex<Standing>,
     /// Spares a server without replicas the mutex and the clock.
     is_needed: AtomicBool,
     /// Wakes grants in the order in which they came.
     changed: Notify,
 }
 
-#[derive(Clone)]
-struct State {
-    standing: Standing,
-    round_trip: Duration,
-}
-
 impl Detector {
     pub fn new(standing: Standing) -> Self {
-        Self::with_state(State {
-            standing,
-            round_trip: Duration::ZERO,
-        })
+        Self {
+            is_needed: AtomicBool::new(standing.needs_confirmations()),
+            standing: Mutex::new(standing),
+            changed: Notify::new(),
+        }
     }
 
     /// Returns the detector for the cluster node that has replaced this one. Until that replies, the
     /// holds still depend on the former primary.
     pub fn successor(&self) -> Self {
-        Self::with_state(self.state().clone())
-    }
-
-    fn with_state(state: State) -> Self {
-        Self {
-            is_needed: AtomicBool::new(state.standing.needs_confirmations()),
-            state: Mutex::new(state),
-            changed: Notify::new(),
-        }
+        Self::new(self.standing().clone())
     }
 
     pub fn allows_grant(&self) -> bool {
-        !self.is_needed.load(Relaxed) || self.state().standing.allows_grant(Instant::now())
+        !self.is_needed.load(Relaxed) || self.standing().allows_grant(Instant::now())
     }
 
     pub fn is_doubted(&self) -> bool {
-        self.state().standing.is_doubted(Instant::now())
+        self.standing().is_doubted(Instant::now())
     }
 
     pub fn possibly_lost(&self) -> Option<LostWrites> {
-        self.state().standing.possibly_lost()
+        self.standing().possibly_lost()
     }
 
     pub fn time_left_to_predecessor(&self) -> Duration {
-        self.state().standing.time_left_to_predecessor(Instant::now())
+        self.standing().time_left_to_predecessor(Instant::now())
     }
 
     /// Keeps the client watching its primary until the replicas have the record.
@@ -90,8 +76,7 @@ impl Detector {
 
     /// Must precede each lock request. Returns whether a health check has to accompany it.
     pub fn on_request(&self) -> bool {
-        let is_due =
-            self.is_needed.load(Relaxed) && self.state().standing.needs_refresh(Instant::now());
+        let is_due = self.is_needed.load(Relaxed) && self.standing().needs_refresh(Instant::now());
         if is_due {
             self.on_demand();
         }
@@ -106,7 +91,10 @@ impl Detector {
     /// Waits briefly for a confirmation, and returns whether grants count. A health check must have been
     /// requested.
     pub async fn confirm(&self) -> bool {
-        let deadline = Instant::now() + CONFIRMATION_TIMEOUT + 2 * self.state().round_trip;
+        let deadline = {
+            let standing = self.standing();
+            Instant::now() + CONFIRMATION_TIMEOUT + 2 * standing.round_trip() + standing.allowance()
+        };
         loop {
             // Created before the check, so that no change is missed.
             let changed = self.changed.notified();
@@ -121,8 +109,8 @@ impl Detector {
 
     /// Records a handshake. `report` is `None` if the server has no stream.
     pub fn on_connected(&self, report: Option<Report>, asked_at: Instant, round_trip: Duration) {
-        self.state().round_trip = round_trip;
         self.update(|standing| {
+            standing.on_handshake(round_trip);
             standing.on_answered(Instant::now());
             apply(standing, report, asked_at);
         });
@@ -130,10 +118,11 @@ impl Detector {
 
     /// Records a health check. Returns `false` if its reply cannot be trusted, and it has to be repeated.
     pub fn on_checked(&self, report: Option<Report>, asked_at: Instant) -> bool {
-        let (now, round_trip) = (Instant::now(), self.state().round_trip);
+        let (now, round_trip) = (Instant::now(), self.standing().round_trip());
         let delay = (now - asked_at).saturating_sub(round_trip);
         let is_late = delay > TOLERATED_DELAY;
         self.update(|standing| {
+            standing.on_round_trip(now - asked_at);
             let has_woken = standing.on_answered(now);
             if delay > STALL {
                 standing.on_stall_ended(now);
@@ -168,53 +157,66 @@ impl Detector {
 
     async fn keep_checking(&self, authority: &impl Authority) -> Infallible {
         loop {
-            self.until(|state, now| state.standing.check_at(now)).await;
+            self.until(Standing::check_at).await;
             self.on_demand();
             authority.check_primary();
         }
     }
 
+    /// Questions overlap, because a distant authority takes longer to answer than a confirmation lasts.
     async fn keep_asking(&self, authority: &impl Authority) -> Infallible {
+        let mut questions = FuturesUnordered::new();
+        let mut asked_at: Option<Instant> = None;
         loop {
-            let primary = self.until(|state, now| state.standing.ask_at(now)).await;
-            let (asked_at, round_trip) = (Instant::now(), self.state().round_trip);
-            let limit = 2 * CONFIRMATION_TIMEOUT + 6 * round_trip;
-            let verdict = timeout(limit, ask(authority, &primary, round_trip)).await;
+            let pause = match questions.is_empty() {
+                true => RETRY_DELAY,
+                false => (HANGING_QUESTION + 6 * self.standing().round_trip()).min(ASK_INTERVAL),
+            };
+            let earliest = asked_at.map(|at| at + pause);
+            let due = self.until(|standing, now| earliest.max(Some(standing.ask_at(now)?)));
+            tokio::select! {
+                biased;
+                Some(verdict) = questions.next() => match verdict {
+                    Verdict::Confirmed(at) => self.on_confirmed(at),
+                    Verdict::Replaced => {
+                        questions.clear();
+                        self.update(|standing| standing.on_replaced(Instant::now()));
+                        authority.on_replaced();
+                    }
+                    Verdict::Unknown => {}
+                },
+                primary = due => {
+                    asked_at = Some(Instant::now());
+                    questions.push(self.ask(authority, primary));
+                }
+            }
+        }
+    }
+
+    async fn ask(&self, authority: &impl Authority, primary: Primary) -> Verdict {
+        let limit = self.standing().question_timeout();
+        match timeout(limit, authority.ask(&primary)).await {
             // The client may have moved meanwhile.
-            if self.state().standing.primary() != Some(&primary) {
-                continue;
-            }
-            match verdict {
-                Ok(Verdict::Confirmed(at)) => {
-                    self.on_confirmed(at);
-                    continue;
-                }
-                Ok(Verdict::Replaced) => {
-                    self.update(|standing| standing.on_replaced(Instant::now()));
-                    authority.on_replaced();
-                }
-                Ok(Verdict::Unknown) | Err(_) => {}
-            }
-            sleep(RETRY_DELAY.saturating_sub(asked_at.elapsed())).await;
+            Ok(verdict) if self.standing().primary() == Some(&primary) => verdict,
+            _ => Verdict::Unknown,
         }
     }
 
     async fn watch_for_lapse(&self, authority: &impl Authority) -> Infallible {
         loop {
-            let primary =
-                self.until(|state, now| state.standing.lapses_at(now, state.round_trip)).await;
+            let primary = self.until(Standing::lapses_at).await;
             self.update(Standing::on_lapsed);
             authority.on_lapsed(&primary);
         }
     }
 
     /// Waits for a time that can change, and returns the primary that it concerns.
-    async fn until(&self, time: impl Fn(&State, Instant) -> Option<Instant>) -> Primary {
+    async fn until(&self, time: impl Fn(&Standing, Instant) -> Option<Instant>) -> Primary {
         loop {
             let (changed, now) = (self.changed.notified(), Instant::now());
             let due = {
-                let state = self.state();
-                time(&state, now).zip(state.standing.primary().cloned())
+                let standing = self.standing();
+                time(&standing, now).zip(standing.primary().cloned())
             };
             match due {
                 Some((at, primary)) if at <= now => return primary,
@@ -225,31 +227,19 @@ impl Detector {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Standing) -> T) -> T {
-        let mut state = self.state();
-        let output = change(&mut state.standing);
-        let is_needed = state.standing.needs_confirmations();
+        let mut standing = self.standing();
+        let output = change(&mut standing);
+        let is_needed = standing.needs_confirmations();
         let was_needed = self.is_needed.swap(is_needed, Relaxed);
-        drop(state);
+        drop(standing);
         if is_needed || was_needed {
             self.changed.notify_waiters();
         }
         output
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-async fn ask(authority: &impl Authority, primary: &Primary, round_trip: Duration) -> Verdict {
-    let mut questions = FuturesUnordered::new();
-    loop {
-        questions.push(authority.ask(primary));
-        if let Ok(Some(verdict)) =
-            timeout(HANGING_QUESTION + 6 * round_trip, questions.next()).await
-        {
-            return verdict;
-        }
+    fn standing(&self) -> MutexGuard<'_, Standing> {
+        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

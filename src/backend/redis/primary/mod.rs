@@ -34,6 +34,10 @@
 //! leaves 5.75 s for the stall and the next check. The price is that the 3 s count from the last reply
 //! that this client has had. If others lost the primary up to 2 s before, a promotion needs 5 s.
 //!
+//! A question through a name opens a connection, which takes up to ten round trips. Beyond a round trip of
+//! 150 ms, its answer would come too late, and a healthy primary would lose its holds with a replica. While
+//! a replica is missing, a confirmation therefore counts for ten times the excess longer, at the gate's expense.
+//!
 //! A replica's lack of progress shows only between two checks. So if just the primary's packets are lost,
 //! a client that was idle can take it for confirmed for 3 s, while retransmitted acknowledgements arrive.
 //!

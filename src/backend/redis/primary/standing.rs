@@ -18,7 +18,7 @@ const GRANT_WINDOW: Duration = Duration::from_millis(2500);
 /// How long a confirmation lets holds last. The rest of the gate is for late timers.
 const HOLD_WINDOW: Duration = GATE.saturating_sub(Duration::from_millis(250));
 /// How often the authority is asked. It leaves a holder 2 s of the gate to move and reclaim.
-const ASK_INTERVAL: Duration = Duration::from_secs(2);
+pub const ASK_INTERVAL: Duration = Duration::from_secs(2);
 /// It is longer than a holder's interval, so that a holder sends no further checks.
 const RECORD_CHECK_INTERVAL: Duration =
     WATCHDOG_INTERVAL.saturating_add(Duration::from_millis(100));
@@ -28,6 +28,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_secs(3);
 /// A replica that has been missing this long, without being promoted, counts as removed.
 const FORGET_AFTER: Duration = Duration::from_secs(120);
+/// The most round trips that a question through a name takes, with TLS and a database.
+const QUESTION_ROUND_TRIPS: u32 = 10;
+/// A question can take this long without a gap between confirmations that would end a hold.
+const QUESTION_TIME: Duration = Duration::from_millis(1500);
+const MAX_ROUND_TRIP: Duration = Duration::from_secs(1);
 
 /// What chooses the primary.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -68,6 +73,8 @@ pub struct Standing {
     chooser: Chooser,
     /// The option `replicas`. If it counts them all, each grant is replicated before it counts.
     awaited: usize,
+    /// How long the latest health checks took. They are sent in turn, so a stall delays only one.
+    round_trips: [Duration; 3],
     /// `None` unless the server has a replication stream.
     primary: Option<Primary>,
     replicas: usize,
@@ -98,6 +105,7 @@ impl Standing {
         Self {
             chooser,
             awaited: awaited.into(),
+            round_trips: [Duration::ZERO; 3],
             primary: None,
             replicas: 0,
             connected: 0,
@@ -129,7 +137,25 @@ impl Standing {
     }
 
     pub fn allows_grant(&self, now: Instant) -> bool {
-        !self.needs_confirmations() || self.confirmed_at.is_some_and(|at| now < at + GRANT_WINDOW)
+        let window = GRANT_WINDOW + self.allowance();
+        !self.needs_confirmations() || self.confirmed_at.is_some_and(|at| now < at + window)
+    }
+
+    pub fn round_trip(&self) -> Duration {
+        self.round_trips.into_iter().fold(MAX_ROUND_TRIP, Duration::min)
+    }
+
+    /// Returns how much longer a confirmation counts, because the next one cannot arrive in time.
+    pub fn allowance(&self) -> Duration {
+        if self.chooser != Chooser::Name || self.absent_since.is_none() {
+            return Duration::ZERO;
+        }
+        (QUESTION_ROUND_TRIPS * self.round_trip()).saturating_sub(QUESTION_TIME)
+    }
+
+    /// Returns the age at which the answer to a question is of no use.
+    pub fn question_timeout(&self) -> Duration {
+        HOLD_WINDOW + self.allowance()
     }
 
     /// Returns whether a replica is missing, and the authority has not made up for that.
@@ -162,6 +188,15 @@ impl Standing {
 
     pub fn on_record_written(&mut self, now: Instant) {
         self.unreplicated_record = self.primary().map(|_| now);
+    }
+
+    pub fn on_handshake(&mut self, round_trip: Duration) {
+        self.round_trips.fill(round_trip);
+    }
+
+    pub fn on_round_trip(&mut self, round_trip: Duration) {
+        self.round_trips.rotate_right(1);
+        self.round_trips[0] = round_trip;
     }
 
     /// Records that the primary has replied, and returns whether that ends a silence. A server that
@@ -232,8 +267,8 @@ impl Standing {
         // Holds have needed no confirmation so far, so their time to get one starts now.
         if was_exempt {
             self.holds_until = self.holds_until.max(Some(asked_at + HOLD_WINDOW));
-            if let Some(demand) = &mut self.demand {
-                demand.unmet_since = demand.unmet_since.and(self.answered_at);
+            if let Some(demand) = self.demand.as_mut().filter(|it| it.unmet_since.is_some()) {
+                demand.unmet_since = demand.unmet_since.max(self.answered_at);
             }
         }
     }
@@ -283,13 +318,15 @@ impl Standing {
     }
 
     /// Returns when holds have to fall back, unless something changes before.
-    pub fn lapses_at(&self, now: Instant, round_trip: Duration) -> Option<Instant> {
+    pub fn lapses_at(&self, now: Instant) -> Option<Instant> {
         if self.has_lapsed {
             return None;
         }
         // After a pause of this process, the server gets a chance to reply first.
-        let answer_due = self.primary().and(self.unmet_since(now))? + PATIENCE + 2 * round_trip;
-        self.holds_until.max(self.holds_in_silence_until).max(Some(answer_due))
+        let answer_due =
+            self.primary().and(self.unmet_since(now))? + PATIENCE + 2 * self.round_trip();
+        let holds_until = self.holds_until.map(|until| until + self.allowance());
+        holds_until.max(self.holds_in_silence_until).max(Some(answer_due))
     }
 
     pub fn on_lapsed(&mut self) {
@@ -344,10 +381,27 @@ mod tests {
                 standing.on_answered(now);
                 standing.on_report(report("a", connected, 0), asked_at);
                 assert_eq!(standing.ask_at(now), Some(now));
-                let lapses_at = standing.lapses_at(now, Duration::ZERO);
+                let lapses_at = standing.lapses_at(now);
                 assert_eq!(lapses_at, Some(now + time_left), "{chooser:?}");
             }
         }
+    }
+
+    #[test]
+    fn only_a_lasting_distance_prolongs_a_confirmation() {
+        let hold_time = |chooser, round_trips: [u64; 3]| {
+            let (mut standing, now) = (Standing::new(chooser, 0), Instant::now());
+            for millis in round_trips {
+                standing.on_round_trip(Duration::from_millis(millis));
+            }
+            standing.on_demand(now);
+            standing.on_report(report("a", 0, 0), now);
+            standing.lapses_at(now).unwrap() - now
+        };
+        assert_eq!(hold_time(Chooser::Name, [150; 3]), HOLD_WINDOW);
+        assert_eq!(hold_time(Chooser::Name, [1, 5000, 5000]), HOLD_WINDOW);
+        assert_eq!(hold_time(Chooser::Sentinels, [250; 3]), HOLD_WINDOW);
+        assert_eq!(hold_time(Chooser::Name, [250; 3]), HOLD_WINDOW + SECOND);
     }
 
     #[test]
@@ -361,7 +415,7 @@ mod tests {
             let later = moved_at + 10 * SECOND;
             assert!(standing.needs_refresh(later) && !standing.allows_grant(later));
             standing.on_demand(later);
-            assert_eq!(standing.lapses_at(later, Duration::ZERO), None);
+            assert_eq!(standing.lapses_at(later), None);
             standing.on_report(report("new", 2, 0), later);
             assert!(!standing.allows_grant(later));
             assert_eq!(standing.ask_at(later), Some(later));
