@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use crate::protocol::Cause;
+use crate::runtime::sort_by_key;
 use crate::sync::MutexExt;
 use crate::url::{Address, HostPort};
 
@@ -109,7 +110,9 @@ impl AddressRotation {
     /// Addresses that were never moved come first, in their given order.
     pub fn sort(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         let moved = self.moved.lock_unpoisoned();
-        addresses.sort_by_key(|address| moved.iter().position(|other| other == address));
+        sort_by_key(&mut addresses, |address| {
+            moved.iter().position(|other| other == address)
+        });
         addresses
     }
 

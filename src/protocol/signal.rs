@@ -31,7 +31,7 @@ pub fn stable_hash(text: &str) -> u64 {
 ///
 /// It is a read hold whose lock name is the text of `held`, and whose label is the text of `awaited`.
 /// So each label names the lock to list next.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallProbe {
     /// What others wait for.
     pub held: Resource,

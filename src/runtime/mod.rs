@@ -7,6 +7,7 @@ mod carry;
 mod exit;
 mod join;
 mod process_local;
+mod sort;
 mod stall_monitor;
 mod task;
 
@@ -24,6 +25,7 @@ pub(crate) use self::exit::{EXIT_TIMEOUT, ExitBudget};
 #[allow(unused_imports, reason = "only the Redis backends need `try_join_all`")]
 pub(crate) use self::join::{join_all, try_join_all};
 use self::process_local::ProcessLocal;
+pub(crate) use self::sort::sort_by_key;
 #[allow(unused_imports, reason = "only the fred driver needs it")]
 pub(crate) use self::stall_monitor::{Stall, watch_stalls};
 use self::task::Task;

@@ -1,6 +1,6 @@
 //! Warnings whose cause can recur many times a second.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl SkipLog {
 
 /// Reports the possible deadlocks on one lock, whose waiters would all log the same line.
 #[derive(Default)]
-pub struct DeadlockLog(Mutex<BTreeMap<DeadlockCause, Throttle>>);
+pub struct DeadlockLog(Mutex<HashMap<DeadlockCause, Throttle>>);
 
 impl DeadlockLog {
     pub fn suspected(&self, lock: &str, cause: DeadlockCause) {

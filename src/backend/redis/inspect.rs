@@ -18,7 +18,7 @@ pub async fn inspect(router: &Router, keys: &Keys, selection: Selection) -> Resu
             found.iter().filter_map(|key| keys.lock_name(key)).collect()
         }
     };
-    names.sort();
+    names.sort_unstable();
     names.dedup();
 
     let locks_per_call = if router.allows_multi_key_calls() {

@@ -121,6 +121,12 @@ impl RawConnection {
         Box::pin(async move { Ok(self.exchange(&command.iter().collect()).await?.to_vec()) })
     }
 
+    /// For rare requests. Each module that awaits [`exchange`](Self::exchange) gets a copy of the
+    /// driver's code.
+    pub fn exchange_boxed<'a>(&'a self, command: &'a Strings) -> BoxFuture<'a, Result<Strings>> {
+        Box::pin(self.exchange(command))
+    }
+
     /// Like [`send`](Self::send), without an allocation for each string.
     pub async fn exchange(&self, command: &Strings) -> Result<Strings> {
         self.track_subscriptions(command);
@@ -146,9 +152,9 @@ impl RawConnection {
     }
 
     /// Calls a script without keys by its hash, and returns whether that succeeded.
-    pub async fn can_run(&self, source: &str) -> bool {
+    pub fn can_run(&self, source: &str) -> BoxFuture<'_, bool> {
         let command = ["EVALSHA", &scripts::sha1(source), "0"].iter().collect();
-        self.driver.send(&command).await.is_ok()
+        Box::pin(async move { self.driver.send(&command).await.is_ok() })
     }
 
     /// Returns whether this socket was closed because the server lacked a script.

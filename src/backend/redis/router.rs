@@ -85,7 +85,7 @@ impl Router {
         }
     }
 
-    /// Like [`eval`](Self::eval), for the calls that neither acquire nor release.
+    /// Like [`eval`](Self::eval), for the calls outside the lock script's hot path.
     pub fn eval_boxed<'a>(&'a self, call: &'a mut ScriptCall) -> BoxFuture<'a, Result<Strings>> {
         self.eval(call).boxed()
     }

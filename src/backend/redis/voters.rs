@@ -1,6 +1,6 @@
 //! Gives each Redlock server one vote, however many addresses lead to it.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Mutex;
 
 use crate::protocol::{BackendError, Result};
@@ -10,7 +10,7 @@ use crate::sync::MutexExt;
 ///
 /// An entry outlasts its connection, because the votes that were cast through it still count.
 #[derive(Default)]
-pub struct Voters(Mutex<BTreeMap<String, Identity>>);
+pub struct Voters(Mutex<HashMap<String, Identity>>);
 
 #[derive(PartialEq)]
 enum Identity {

@@ -13,7 +13,7 @@ use crate::backend::redis::router::Router;
 use crate::protocol::{
     ALL_PERMITS, BackendError, Cause, LockInfo, Result, Selection, TicketId, TicketInfo,
 };
-use crate::runtime::try_join_all;
+use crate::runtime::{sort_by_key, try_join_all};
 
 /// How many hashes are read concurrently.
 const READS_PER_BATCH: usize = 1000;
@@ -82,7 +82,7 @@ async fn read_lock(
         let queued = read_queued_tickets(router, key).await?;
         waiters.retain(|waiter| !is_fair(waiter) || queued.contains(&waiter.ticket));
     }
-    waiters.sort_by_key(|waiter| waiter.since);
+    sort_by_key(&mut waiters, |waiter| waiter.since);
     Ok(Some(LockInfo {
         name: keys.lock_name(key),
         permits: 1,

@@ -183,7 +183,7 @@ impl RedissonBackend {
         let known_count = keys.len();
         for _ in 0..MAX_DECLARATION_ATTEMPTS {
             let mut call = ScriptCall::new(&scripts::REDISSON, &keys, args).via(route);
-            let reply = self.router.eval(&mut call).await?.to_vec();
+            let reply = self.router.eval_boxed(&mut call).await?.to_vec();
             if reply.first().is_none_or(|line| line != "declare") {
                 return Ok(reply);
             }

@@ -46,7 +46,7 @@ pub fn open(
     transport: Transport,
 ) -> Result<BackendHandle, ConnectError> {
     // Sorted as written, not as parsed. Changing the order would break mixed-version deployments.
-    url.hosts.sort();
+    url.hosts.sort_unstable();
     let has_duplicates = url.hosts.windows(2).any(|pair| pair[0] == pair[1]);
     if has_duplicates || url.hosts.len() < MIN_SERVERS {
         return Err(ConnectError::invalid(format!(

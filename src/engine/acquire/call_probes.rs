@@ -4,7 +4,7 @@
 //! request themselves, instead of the watchdog, so it expires once none of them is polled. A probe that
 //! is lost or refused is only missing until its next request, and is not reported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const MAX_CONCURRENT_POSTS: usize = 64;
 
 /// The probes of all of a client's calls.
 #[derive(Default)]
-pub(super) struct CallProbes(Mutex<BTreeMap<CallProbe, Weak<SharedProbe>>>);
+pub(super) struct CallProbes(Mutex<HashMap<CallProbe, Weak<SharedProbe>>>);
 
 /// The probes of one waiting call. Dropping this withdraws those that no other call shares.
 pub struct PostedProbes<'a> {

@@ -20,6 +20,7 @@ use crate::engine::reentry::part::GuardPart;
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::error::LockError;
 use crate::protocol::{ALL_PERMITS, Kind, TicketId, TicketInfo};
+use crate::runtime::sort_by_key;
 
 /// The most names in one atomic request, which blocks the server while it runs.
 const MAX_ATOMIC_NAMES: usize = 8192;
@@ -112,7 +113,7 @@ pub async fn acquire_all(
             kind: options.kind,
         })
         .collect();
-    members.sort_by_key(Member::rank);
+    sort_by_key(&mut members, Member::rank);
     // A single attempt has no time limit: it must reach every name.
     let cutoff = (Instant::now() < deadline).then_some(deadline);
     let shortest_lease = members.iter().map(Member::lease).min();

@@ -104,7 +104,8 @@ impl Partial {
             return None;
         }
         self.parts.iter().for_each(GuardPart::confirm);
-        self.parts.sort_by(|left, right| left.view().name().cmp(right.view().name()));
+        self.parts
+            .sort_unstable_by(|left, right| left.view().name().cmp(right.view().name()));
         Some(Complete {
             parts: mem::take(&mut self.parts),
             token,

@@ -20,6 +20,7 @@ use crate::clock::Clock;
 use crate::error::LossReason;
 use crate::protocol::timing::{EARLY_RENEWAL_DELAY, GATE};
 use crate::protocol::{Backend, Grant, Operation, Reply, Request, Result, TokenHint, log_name};
+use crate::runtime::sort_by_key;
 
 const MAX_CONCURRENT_BATCHES: usize = 1000;
 
@@ -105,7 +106,7 @@ pub(super) async fn renew_through(
 ) {
     let batch_size = session.capabilities().renewal_batch_size;
     let mut tickets = Vec::from_iter(tickets.into_iter().map(|it| (it.current_lease(), it)));
-    tickets.sort_by_key(|(lease, _)| *lease);
+    sort_by_key(&mut tickets, |(lease, _)| *lease);
     let batches: Vec<_> = tickets
         .chunk_by(|(left, _), (right, _)| left == right)
         .flat_map(|same_lease| same_lease.chunks(batch_size))

@@ -7,7 +7,7 @@
 //! The client keeps the record, and not each wait, so that a wait that is retried with a short timeout
 //! still passes probes on.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(super) struct Sightings(Mutex<LruCache<Arc<str>, SeenProbes>>);
 
 struct SeenProbes {
     listed_at: Instant,
-    by_ticket: BTreeMap<String, Sighting>,
+    by_ticket: HashMap<String, Sighting>,
 }
 
 struct Sighting {
@@ -60,7 +60,7 @@ impl Sightings {
         let (mut by_ticket, counts_until) = match previous {
             Some(seen) => (seen.by_ticket, listed_at + interval * COUNTED_INTERVALS),
             // The probes in a first listing can be of any age.
-            None => (BTreeMap::new(), listed_at),
+            None => (HashMap::new(), listed_at),
         };
         by_ticket.retain(|_, it| is_recent(it.listed_at));
         for queue in queues {

@@ -22,7 +22,7 @@
 //! | 1 | Reserved |
 //! | Any other | The guards in one holder that block a sibling. Only that holder's client chooses the number |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +116,7 @@ impl Wait<'_> {
     /// for, directly or through others.
     async fn search(&self, max_listings: usize) -> Option<&str> {
         let session = self.entry.session();
-        let (mut frontier, mut listed) = (vec![self.awaited], BTreeSet::from([self.awaited]));
+        let (mut frontier, mut listed) = (vec![self.awaited], HashSet::from([self.awaited]));
         while !frontier.is_empty() {
             let listings = frontier.drain(..).map(|held| {
                 session.list_probes(&held.to_string().into(), PROBE_INTERVAL).held_labels()

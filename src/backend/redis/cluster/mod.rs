@@ -25,8 +25,8 @@ use super::error::SLOT_NOT_SERVED;
 use super::keys::{Assignment, hash_slot};
 use super::scripts::{Route, ScriptCall};
 use crate::protocol::{BackendError, Cause, LostWrites, Result, Strings};
-use crate::runtime;
 use crate::runtime::try_join_all;
+use crate::runtime::{self, sort_by_key};
 use crate::sync::MutexExt;
 use crate::url::{Address, HostPort};
 
@@ -395,7 +395,9 @@ async fn fetch_slot_ranges(nodes: &Nodes) -> Result<Vec<Assignment>> {
     let mut nodes: Vec<_> = nodes.iter().collect();
     // In random order, because a partitioned node keeps returning a stale map.
     fastrand::shuffle(&mut nodes);
-    nodes.sort_by_cached_key(|(_, node)| (!node.is_connected(), node.is_doubted()));
+    sort_by_key(&mut nodes, |(_, node)| {
+        (!node.is_connected(), node.is_doubted())
+    });
     let mut last_error = not_connected();
     for (address, node) in nodes {
         last_error = match node.send(&["CLUSTER", "SLOTS"]).await {
@@ -436,7 +438,7 @@ fn parse_slot_ranges(reply: &[String], queried: &Address) -> Vec<Assignment> {
 
 fn unassigned_slots(assignments: &[Assignment]) -> Vec<RangeInclusive<u16>> {
     let mut assigned: Vec<_> = assignments.iter().map(|it| &it.slots).collect();
-    assigned.sort_by_key(|slots| slots.start());
+    assigned.sort_unstable_by_key(|slots| slots.start());
     let (mut gaps, mut next) = (Vec::new(), 0);
     for slots in assigned {
         if next < *slots.start() {

@@ -69,7 +69,7 @@ impl Node<'_> {
 
     async fn call_on(&self, key: &str, arguments: &[&str]) -> Result<Vec<String>> {
         let call = ScriptCall::new(&EPOCH, &[key.to_owned()], arguments);
-        let mut request = pin!(self.raw.exchange(&call.command));
+        let mut request = pin!(self.raw.exchange_boxed(&call.command));
         let reply = match self.raw.while_responsive(request.as_mut()).await {
             Some(reply) => reply,
             None => {

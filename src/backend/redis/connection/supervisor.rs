@@ -80,8 +80,8 @@ impl Supervisor {
         loop {
             let started_at = Instant::now();
             let error = match sentinels {
-                Some(sentinels) => self.serve_primary(sentinels, config).await,
-                None => self.serve(config).await.at(&config.address),
+                Some(sentinels) => self.serve_primary(sentinels, config).boxed().await,
+                None => self.serve(config).boxed().await.at(&config.address),
             };
             self.publish_failure(error.clone());
             self.keeper.iter().for_each(|keeper| keeper.on_disconnected());
@@ -102,7 +102,7 @@ impl Supervisor {
         let config = config.with_address(primary);
         let is_connected = || self.state.borrow().is_ok();
         tokio::select! {
-            error = self.serve(&config) => sentinels.explain(error.at(&config.address)),
+            error = self.serve(&config).boxed() => sentinels.explain(error.at(&config.address)),
             () = sentinels.wait_for_failover(&config.address, is_connected) => {
                 BackendError::transient(FAILING_OVER)
             }

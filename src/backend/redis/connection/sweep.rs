@@ -100,7 +100,7 @@ impl Sweep<'_> {
 
     async fn call(&self, keys: &[String], arguments: &[&str]) -> Result<Vec<String>> {
         let call = ScriptCall::new(&SWEEP, keys, arguments);
-        Ok(self.raw.exchange(&call.command).await?.to_vec())
+        Ok(self.raw.exchange_boxed(&call.command).await?.to_vec())
     }
 }
 

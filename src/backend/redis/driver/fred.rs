@@ -7,7 +7,6 @@
 //! fred spawns its I/O task itself, so that task cannot leave a blocked worker. The connection is
 //! abandoned instead, and its replacement runs on the background thread.
 
-use std::collections::BTreeSet;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
@@ -70,7 +69,8 @@ struct Commands {
 #[derive(Default)]
 struct SubscriptionChanges {
     next_id: u64,
-    pending: BTreeSet<u64>,
+    /// In ascending order.
+    pending: Vec<u64>,
     has_failed: bool,
 }
 
@@ -122,7 +122,8 @@ impl Driver {
             }
         };
         tokio::select! {
-            result = handshake => result.map_err(error_text)?,
+            // Boxed, or this would get a copy of fred's code for opening a connection.
+            result = handshake.boxed() => result.map_err(error_text)?,
             () = &mut subscription.stranded => return Err("connection lost".to_owned()),
             result = &mut subscription.io_task => {
                 return Err(match result {
@@ -209,7 +210,7 @@ impl Driver {
         self.changes.send_modify(|changes| {
             id = changes.next_id;
             changes.next_id += 1;
-            changes.pending.insert(id);
+            changes.pending.push(id);
         });
         let (driver, command) = (self.clone(), command.to_owned());
         let channels: Vec<_> = channels.iter().map(ToString::to_string).collect();
@@ -218,7 +219,7 @@ impl Driver {
             let channels: Vec<_> = channels.iter().map(String::as_str).collect();
             let result = driver.change_subscription(&command, &channels).await;
             driver.changes.send_modify(|changes| {
-                changes.pending.remove(&id);
+                changes.pending.retain(|it| *it != id);
                 changes.has_failed |= result.is_err();
             });
             if result.is_err() {
@@ -241,7 +242,7 @@ impl Driver {
             return Ok(());
         }
         let is_settled = |changes: &SubscriptionChanges| {
-            changes.has_failed || changes.pending.range(..next_id).next().is_none()
+            changes.has_failed || changes.pending.first().is_none_or(|id| *id >= next_id)
         };
         match self.changes.subscribe().wait_for(is_settled).boxed().await {
             Ok(changes) if !changes.has_failed => Ok(()),

@@ -5,6 +5,7 @@ use std::ptr;
 
 use super::voting::Members;
 use crate::protocol::{Backend, ClientId, LockInfo, Result, TicketInfo};
+use crate::runtime::sort_by_key;
 
 /// How a member that has not replied counts towards a ticket's majority.
 pub enum MissingVote {
@@ -27,9 +28,9 @@ where
     if responses.replies.len() < members.majority() {
         return Err(members.no_quorum(responses.errors));
     }
-    responses
-        .replies
-        .sort_by_key(|it| members.all().iter().position(|member| ptr::eq(member, it.member)));
+    sort_by_key(&mut responses.replies, |it| {
+        members.all().iter().position(|member| ptr::eq(member, it.member))
+    });
 
     let min_votes = match missing {
         MissingVote::Against => members.majority(),
@@ -63,15 +64,16 @@ fn merge(views: Vec<LockInfo>, min_votes: usize) -> Option<LockInfo> {
 
     let mut listed: HashSet<_> = lock.holders.iter().map(|it| it.ticket.clone()).collect();
     lock.waiters.retain(|waiter| listed.insert(waiter.ticket.clone()));
-    lock.waiters
-        .sort_by_key(|waiter| earliest_vote.get(&waiter.ticket).unwrap_or(&usize::MAX));
+    sort_by_key(&mut lock.waiters, |waiter| {
+        earliest_vote.get(&waiter.ticket).unwrap_or(&usize::MAX)
+    });
     (!lock.holders.is_empty() || !lock.waiters.is_empty()).then_some(lock)
 }
 
 /// A ticket with a minority of votes is still waiting. A kept hold is listed regardless, because it
 /// blocks other clients even on one member, and has no client to release it.
-fn holders_from_votes(votes: &mut [TicketInfo], min_votes: usize) -> Vec<TicketInfo> {
-    votes.sort_by(|a, b| a.ticket.cmp(&b.ticket));
+fn holders_from_votes(votes: &mut Vec<TicketInfo>, min_votes: usize) -> Vec<TicketInfo> {
+    sort_by_key(votes, |it| it.ticket.clone());
     votes
         .chunk_by(|a, b| a.ticket == b.ticket)
         .filter(|votes| votes.len() >= min_votes || ClientId::new(&votes[0].client).is_kept())

@@ -29,6 +29,7 @@ use super::retry::{RETRY_DELAY, retry_transient};
 use super::ticket::Ticket;
 use crate::protocol::timing::GATE;
 use crate::protocol::{Backend, BackendError, DataLoss, LossKind, Result};
+use crate::runtime::sort_by_key;
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -115,7 +116,7 @@ pub(super) fn start(session: &Arc<Session>, loss: DataLoss) {
     tickets.retain(|it| it.is_in_use() && !it.is_idle_entry());
     // A lost lock costs more than a lost cache. A loan comes first, because it shows the server that its
     // lender shares the lock with that owner.
-    tickets.sort_by_cached_key(|it| {
+    sort_by_key(&mut tickets, |it| {
         (
             it.is_for_cache(),
             session.recovery.assigned_owner(it).is_none(),

@@ -9,7 +9,7 @@
 //! may be running on another thread. Destructors block until the backend has replied, within an
 //! [`ExitBudget`].
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 use std::{mem, thread};
@@ -42,7 +42,7 @@ pub(super) struct Exit {
     is_runtime_gone: AtomicBool,
     budget: Arc<ExitBudget>,
     /// The sequence numbers of the tickets whose guards have outlived the runtime.
-    in_use: Mutex<BTreeSet<u64>>,
+    in_use: Mutex<HashSet<u64>>,
     /// The tickets of a `close` that has not returned.
     closing: Mutex<Vec<Arc<Ticket>>>,
     commands: Mutex<Option<UnboundedSender<Command>>>,

@@ -205,8 +205,8 @@ impl Limit {
         self.active_at = now;
         let round_trip = now - sent.at;
         if sent.in_flight == sent.count {
-            self.shortest_ever[1] = self.shortest_ever[1].min(round_trip);
-            self.shortest_ever.sort();
+            let [first, second] = self.shortest_ever;
+            self.shortest_ever = [first.min(round_trip), round_trip.clamp(first, second)];
         }
         let round_trips = self.round_trips.get_or_insert(RoundTrips::new(round_trip, now));
         round_trips.record(round_trip, now);
