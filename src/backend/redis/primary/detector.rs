@@ -91,10 +91,7 @@ impl Detector {
     /// Waits briefly for a confirmation, and returns whether grants count. A health check must have been
     /// requested.
     pub async fn confirm(&self) -> bool {
-        let deadline = {
-            let standing = self.standing();
-            Instant::now() + CONFIRMATION_TIMEOUT + 2 * standing.round_trip() + standing.allowance()
-        };
+        let deadline = Instant::now() + CONFIRMATION_TIMEOUT + self.standing().travel_time();
         loop {
             // Created before the check, so that no change is missed.
             let changed = self.changed.notified();
@@ -110,7 +107,7 @@ impl Detector {
     /// Records a handshake. `report` is `None` if the server has no stream.
     pub fn on_connected(&self, report: Option<Report>, asked_at: Instant, round_trip: Duration) {
         self.update(|standing| {
-            standing.on_handshake(round_trip);
+            standing.on_round_trip(round_trip);
             standing.on_answered(Instant::now());
             apply(standing, report, asked_at);
         });

@@ -36,7 +36,11 @@
 //!
 //! A question through a name opens a connection, which takes up to ten round trips. Beyond a round trip of
 //! 150 ms, its answer would come too late, and a healthy primary would lose its holds with a replica. While
-//! a replica is missing, a confirmation therefore counts for ten times the excess longer, at the gate's expense.
+//! a replica is missing, a confirmation therefore counts for ten times the excess longer, at the gate's expense
+//! and that of the third rule. The round trip is the shortest of the last three health checks, and at most 1 s.
+//!
+//! When a server starts its stream, the times count from the report that shows it, so that a first replica
+//! or a backup ends no hold.
 //!
 //! A replica's lack of progress shows only between two checks. So if just the primary's packets are lost,
 //! a client that was idle can take it for confirmed for 3 s, while retransmitted acknowledgements arrive.

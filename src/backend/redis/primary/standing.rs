@@ -73,8 +73,8 @@ pub struct Standing {
     chooser: Chooser,
     /// The option `replicas`. If it counts them all, each grant is replicated before it counts.
     awaited: usize,
-    /// How long the latest health checks took. They are sent in turn, so a stall delays only one.
-    round_trips: [Duration; 3],
+    /// How long the latest handshakes and health checks took. They run in turn, so a stall delays only one.
+    round_trips: [Option<Duration>; 3],
     /// `None` unless the server has a replication stream.
     primary: Option<Primary>,
     replicas: usize,
@@ -92,6 +92,7 @@ pub struct Standing {
     holds_in_silence_until: Option<Instant>,
     unreplicated: LostWrites,
     has_lapsed: bool,
+    is_replaced: bool,
     /// Whether the latest server has refused a connection since its last report.
     has_stopped: bool,
     /// Until then, the server that this one has replaced may grant locks to other clients.
@@ -105,7 +106,7 @@ impl Standing {
         Self {
             chooser,
             awaited: awaited.into(),
-            round_trips: [Duration::ZERO; 3],
+            round_trips: [None; 3],
             primary: None,
             replicas: 0,
             connected: 0,
@@ -119,6 +120,7 @@ impl Standing {
             holds_in_silence_until: None,
             unreplicated: LostWrites::Unknown,
             has_lapsed: false,
+            is_replaced: false,
             has_stopped: false,
             predecessor_grants_until: None,
             unreplicated_record: None,
@@ -142,15 +144,27 @@ impl Standing {
     }
 
     pub fn round_trip(&self) -> Duration {
-        self.round_trips.into_iter().fold(MAX_ROUND_TRIP, Duration::min)
+        let shortest = self.round_trips.into_iter().flatten().min();
+        shortest.unwrap_or_default().min(MAX_ROUND_TRIP)
+    }
+
+    /// Returns how much of the wait for a confirmation is due to the distance.
+    pub fn travel_time(&self) -> Duration {
+        match self.chooser {
+            Chooser::Name => QUESTION_ROUND_TRIPS * self.round_trip(),
+            Chooser::Sentinels | Chooser::OtherPrimaries => 2 * self.round_trip(),
+        }
     }
 
     /// Returns how much longer a confirmation counts, because the next one cannot arrive in time.
-    pub fn allowance(&self) -> Duration {
-        if self.chooser != Chooser::Name || self.absent_since.is_none() {
-            return Duration::ZERO;
+    fn allowance(&self) -> Duration {
+        let awaits_name =
+            self.chooser == Chooser::Name && self.absent_since.is_some() && !self.is_replaced;
+        // One slow reply may have been a stall.
+        match awaits_name && self.round_trips[1].is_some() {
+            true => self.travel_time().saturating_sub(QUESTION_TIME),
+            false => Duration::ZERO,
         }
-        (QUESTION_ROUND_TRIPS * self.round_trip()).saturating_sub(QUESTION_TIME)
     }
 
     /// Returns the age at which the answer to a question is of no use.
@@ -190,13 +204,9 @@ impl Standing {
         self.unreplicated_record = self.primary().map(|_| now);
     }
 
-    pub fn on_handshake(&mut self, round_trip: Duration) {
-        self.round_trips.fill(round_trip);
-    }
-
     pub fn on_round_trip(&mut self, round_trip: Duration) {
         self.round_trips.rotate_right(1);
-        self.round_trips[0] = round_trip;
+        self.round_trips[0] = Some(round_trip);
     }
 
     /// Records that the primary has replied, and returns whether that ends a silence. A server that
@@ -277,9 +287,13 @@ impl Standing {
     pub fn on_confirmed(&mut self, asked_at: Instant) {
         self.confirmed_at = self.confirmed_at.max(Some(asked_at));
         self.holds_until = self.holds_until.max(Some(asked_at + HOLD_WINDOW));
-        self.has_lapsed = false;
-        if let Some(demand) = &mut self.demand {
-            demand.unmet_since.take_if(|at| *at <= asked_at);
+        (self.has_lapsed, self.is_replaced) = (false, false);
+        if let Some(demand) = &mut self.demand
+            && demand.unmet_since.take_if(|at| *at <= asked_at).is_some()
+            && self.absent_since.is_some()
+        {
+            // The next question must not wait for another demand.
+            demand.unmet_since = Some(demand.latest).filter(|at| *at > asked_at);
         }
         if self.absent_since.is_some_and(|since| since + FORGET_AFTER <= asked_at) {
             (self.replicas, self.absent_since) = (self.acknowledging, None);
@@ -290,6 +304,7 @@ impl Standing {
     pub fn on_replaced(&mut self, now: Instant) {
         self.confirmed_at = None;
         self.absent_since = Some(now);
+        self.is_replaced = true;
     }
 
     /// Nothing listens at this address.
@@ -387,21 +402,46 @@ mod tests {
         }
     }
 
+    /// Returns the standing of a holder whose primary has just lost its replica.
+    fn without_replica(chooser: Chooser, round_trips: &[u64], now: Instant) -> Standing {
+        let mut standing = Standing::new(chooser, 0);
+        for millis in round_trips {
+            standing.on_round_trip(Duration::from_millis(*millis));
+        }
+        standing.on_demand(now);
+        standing.on_report(report("a", 0, 0), now);
+        standing
+    }
+
     #[test]
     fn only_a_lasting_distance_prolongs_a_confirmation() {
-        let hold_time = |chooser, round_trips: [u64; 3]| {
-            let (mut standing, now) = (Standing::new(chooser, 0), Instant::now());
-            for millis in round_trips {
-                standing.on_round_trip(Duration::from_millis(millis));
-            }
-            standing.on_demand(now);
-            standing.on_report(report("a", 0, 0), now);
-            standing.lapses_at(now).unwrap() - now
+        let now = Instant::now();
+        let excess = |chooser, round_trips: &[u64]| {
+            without_replica(chooser, round_trips, now).lapses_at(now).unwrap() - now - HOLD_WINDOW
         };
-        assert_eq!(hold_time(Chooser::Name, [150; 3]), HOLD_WINDOW);
-        assert_eq!(hold_time(Chooser::Name, [1, 5000, 5000]), HOLD_WINDOW);
-        assert_eq!(hold_time(Chooser::Sentinels, [250; 3]), HOLD_WINDOW);
-        assert_eq!(hold_time(Chooser::Name, [250; 3]), HOLD_WINDOW + SECOND);
+        assert_eq!(excess(Chooser::Name, &[150; 3]), Duration::ZERO);
+        assert_eq!(excess(Chooser::Name, &[1000]), Duration::ZERO);
+        assert_eq!(excess(Chooser::Name, &[1, 5000, 5000]), Duration::ZERO);
+        assert_eq!(excess(Chooser::Sentinels, &[250; 3]), Duration::ZERO);
+        assert_eq!(excess(Chooser::Name, &[250; 2]), SECOND);
+    }
+
+    #[test]
+    fn replaced_primary_gets_no_allowance() {
+        let now = Instant::now();
+        let mut standing = without_replica(Chooser::Name, &[250; 3], now);
+        standing.on_replaced(now);
+        assert_eq!(standing.lapses_at(now), Some(now + HOLD_WINDOW));
+    }
+
+    #[test]
+    fn slow_answer_does_not_delay_the_next_question() {
+        let asked_at = Instant::now();
+        let mut standing = without_replica(Chooser::Name, &[140; 3], asked_at);
+        standing.on_demand(asked_at + SECOND);
+        standing.on_confirmed(asked_at);
+        let due = standing.ask_at(asked_at + SECOND);
+        assert_eq!(due, Some(asked_at + ASK_INTERVAL));
     }
 
     #[test]
