@@ -120,8 +120,9 @@ impl Gatekeeper {
     }
 
     async fn confirm(&self, socket: u64) -> Result<()> {
-        match self.lookout.as_ref().filter(|it| !it.detector.allows_grant()) {
-            Some(lookout) if !lookout.confirm().await || socket != self.socket.load(SeqCst) => {
+        let is_current = || socket == self.socket.load(SeqCst);
+        match self.lookout.as_ref().filter(|it| !it.detector.allows_grant_through(is_current)) {
+            Some(lookout) if !lookout.confirm().await || !is_current() => {
                 Err(BackendError::transient(UNCONFIRMED))
             }
             _ => Ok(()),

@@ -220,6 +220,12 @@ fn programs_are_safe_beside_an_old_primary() {
     );
 }
 
+/// The client reads the old primary's grant only after the new one has been confirmed.
+#[test]
+fn grant_does_not_count_on_the_confirmation_of_another_server() {
+    check_programs(777_692..777_693, generate_promotions);
+}
+
 /// A sample of at least the default size has to reach each of the `branches`.
 fn check_branches(programs: u64, generate: fn(u64) -> Program, branches: &[&'static str]) {
     let (seeds, coverage) = (seeds(programs), Coverage::of(branches));

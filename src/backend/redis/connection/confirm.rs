@@ -121,8 +121,9 @@ impl Connection {
         }
     }
 
-    pub(super) fn is_confirmed(&self) -> bool {
-        self.detector.as_ref().is_none_or(|it| it.allows_grant())
+    pub(super) fn is_confirmed(&self, socket: &Arc<Socket>) -> bool {
+        let is_current = || self.is_current(socket);
+        self.detector.as_ref().is_none_or(|it| it.allows_grant_through(is_current))
     }
 
     /// Waits briefly, and returns whether the server of `socket` is confirmed as the primary.

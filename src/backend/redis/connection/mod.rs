@@ -285,7 +285,7 @@ impl Connection {
             keeper.on_refused(pass);
         }
         match reply {
-            Ok(lines) if pass.is_some() && !self.is_confirmed() => {
+            Ok(lines) if pass.is_some() && !self.is_confirmed(&socket) => {
                 Ok(self.confirm_grants(&socket, lines).boxed().await)
             }
             reply => reply,
@@ -298,12 +298,13 @@ impl Connection {
         let Some(keeper) = &self.keeper else {
             return Ok(());
         };
-        let socket = self.wait_until_connected().await?;
+        let mut socket = self.wait_until_connected().await?;
         let recoveries = keeper.gate().recoveries();
         if keeper.try_admit(Access::Rival, recoveries).is_none() {
             self.admit(keeper, Access::Rival, recoveries).await?;
+            socket = self.state.borrow().clone()?;
         }
-        match self.is_confirmed() || self.confirm(&socket).await {
+        match self.is_confirmed(&socket) || self.confirm(&socket).await {
             true => Ok(()),
             false => Err(BackendError::transient(UNCONFIRMED).at(&socket.raw.address)),
         }

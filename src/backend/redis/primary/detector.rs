@@ -57,6 +57,12 @@ impl Detector {
         !self.is_needed.load(Relaxed) || self.standing().allows_grant(Instant::now())
     }
 
+    /// Like [`allows_grant`](Self::allows_grant), for a reply that may have waited to be read. If its
+    /// socket is no longer the current one, the confirmation can be that of another server.
+    pub fn allows_grant_through(&self, is_current_socket: impl FnOnce() -> bool) -> bool {
+        !self.is_needed.load(Relaxed) || self.allows_grant() && is_current_socket()
+    }
+
     pub fn is_doubted(&self) -> bool {
         self.standing().is_doubted(Instant::now())
     }
@@ -91,7 +97,11 @@ impl Detector {
     /// Waits briefly for a confirmation, and returns whether grants count. A health check must have been
     /// requested.
     pub async fn confirm(&self) -> bool {
-        let deadline = Instant::now() + CONFIRMATION_TIMEOUT + self.standing().travel_time();
+        let deadline = {
+            let standing = self.standing();
+            let for_question = standing.travel_time().max(CONFIRMATION_TIMEOUT);
+            Instant::now() + for_question + 2 * standing.round_trip()
+        };
         loop {
             // Created before the check, so that no change is missed.
             let changed = self.changed.notified();

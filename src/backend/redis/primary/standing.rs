@@ -148,11 +148,11 @@ impl Standing {
         shortest.unwrap_or_default().min(MAX_ROUND_TRIP)
     }
 
-    /// Returns how much of the wait for a confirmation is due to the distance.
+    /// Returns how long a question to the authority can take, because of its distance.
     pub fn travel_time(&self) -> Duration {
         match self.chooser {
             Chooser::Name => QUESTION_ROUND_TRIPS * self.round_trip(),
-            Chooser::Sentinels | Chooser::OtherPrimaries => 2 * self.round_trip(),
+            Chooser::Sentinels | Chooser::OtherPrimaries => self.round_trip(),
         }
     }
 
