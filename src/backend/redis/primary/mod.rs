@@ -35,9 +35,10 @@
 //! that this client has had. If others lost the primary up to 2 s before, a promotion needs 5 s.
 //!
 //! A question through a name opens a connection, which takes up to ten round trips. Beyond a round trip of
-//! 150 ms, its answer would come too late, and a healthy primary would lose its holds with a replica. While
-//! a replica is missing, a confirmation therefore counts for ten times the excess longer, at the gate's expense
-//! and that of the third rule. The round trip is the shortest of the last three health checks, and at most 1 s.
+//! 150 ms, its answer would come too late, so the failure of a replica would end holds on a healthy primary.
+//! While a replica is missing, a confirmation therefore counts a second longer for each further 100 ms.
+//! Such a client's hold can outlast the gate, and the third rule does not allow for its grants. The round
+//! trip is the shortest of the last three health checks, and at most 1 s.
 //!
 //! When a server starts its stream, the times count from the report that shows it, so that a first replica
 //! or a backup ends no hold.
