@@ -206,6 +206,13 @@ fn programs_are_safe_through_a_loss_of_data() {
     check_branches(losses::PROGRAMS, generate_losses, &losses::BRANCHES);
 }
 
+/// The restart loses the reply to a `Finish` and its receipt, after the lock has been handed on.
+#[test]
+fn reclaim_confirms_a_write_whose_receipt_is_lost() {
+    let seed = 17_127_561_977_267;
+    check_programs(seed..seed + 1, generate_losses);
+}
+
 fn generate_promotions(seed: u64) -> Program {
     fastrand::seed(seed);
     add_options(promotions::generate())

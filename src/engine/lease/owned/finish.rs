@@ -4,7 +4,8 @@
 //! been executed, so the client looks for either of two proofs:
 //!
 //! 1. **The hold**, with a renewal. That also works where `Finish` is refused, as while the lock's
-//!    slot migrates.
+//!    slot migrates. After a loss of data, a reclaim counts too, because the reclaim of the next holder
+//!    removes the hold again.
 //! 2. **The receipt**, which `Finish` leaves in place of the hold. It is read second, because the
 //!    request can still be on its way.
 //!
@@ -71,7 +72,8 @@ impl OwnedTicket {
     async fn find_proof(&self) -> Result<bool> {
         let request = &self.ticket.request;
         let lock = &*request.lock;
-        if self.renew(None).await?.is_some() {
+        let renewal = self.renew(None).await;
+        if self.ticket.has_outlasted_work() || renewal?.is_some() {
             tracing::debug!(lock, "a renewal confirms a hold whose release has failed");
             return Ok(true);
         }

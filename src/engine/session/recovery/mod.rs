@@ -28,7 +28,7 @@ use super::renewal::apply_renewal;
 use super::retry::{RETRY_DELAY, retry_transient};
 use super::ticket::Ticket;
 use crate::protocol::timing::GATE;
-use crate::protocol::{Backend, BackendError, DataLoss, LossKind, Result};
+use crate::protocol::{Backend, BackendError, DataLoss, LossKind, Reply, Result};
 use crate::runtime::sort_by_key;
 use crate::sync::MutexExt;
 use crate::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -173,8 +173,11 @@ pub(super) async fn reclaim(backend: &dyn Backend, session: &Arc<Session>, ticke
             let tokens = holds.iter().filter_map(|it| Some(it.claim()?.token));
             claim.token = tokens.fold(claim.token, i64::max);
         }
-        let sent_at = ticket.now();
+        let (sent_at, was_finishing) = (ticket.now(), ticket.is_finishing());
         let reply = backend.reclaim(&claim).await?;
+        if was_finishing && matches!(reply, Reply::Granted(_)) {
+            ticket.on_outlasted_work();
+        }
         apply_renewal(backend, session, &ticket, reply, sent_at);
         Ok(())
     })

@@ -17,6 +17,7 @@ pub(super) struct Atomics {
     was_wanted: AtomicBool,
     keep_requested: AtomicBool,
     must_expire: AtomicBool,
+    has_outlasted_work: AtomicBool,
 }
 
 impl Atomics {
@@ -77,6 +78,15 @@ impl Ticket {
     /// Returns whether the ticket waits for the outcome of a `Finish`. Every other release ends it.
     pub fn is_finishing(&self) -> bool {
         self.is_release_sent() && !self.is_ended()
+    }
+
+    /// The backend has granted a reclaim that was sent while the ticket was finishing.
+    pub(in crate::engine::session) fn on_outlasted_work(&self) {
+        self.atomics.has_outlasted_work.store(true, Relaxed);
+    }
+
+    pub(in crate::engine) fn has_outlasted_work(&self) -> bool {
+        self.atomics.has_outlasted_work.load(Relaxed)
     }
 
     /// Returns whether independent releases were sent, such as those of a guard and of `close`.

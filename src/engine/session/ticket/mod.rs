@@ -63,6 +63,7 @@
 //! | `was_wanted` | Events | `on_contended` | Never cleared |
 //! | `is_renewing` | The watchdog | `begin_renewal`, before it sends one. Any batch's reply calls `end_renewal` | |
 //! | `releases_sent` | Any release | `on_release_sent`, before the ticket ends | Only rises |
+//! | `has_outlasted_work` | Recovery | `on_outlasted_work`, after a reclaim of a finishing ticket | Never cleared |
 
 mod atomics;
 mod pinned;
