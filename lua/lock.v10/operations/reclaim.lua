@@ -35,14 +35,26 @@ if ARGV[1] == 'reclaim' then
     return stored, holds
   end
 
+  local function has_hold_of(client, owner, holds)
+    for ticket, hold in pairs(holds) do
+      if hold.owner == owner and ticket:match('^[^:]*') == client then
+        return true
+      end
+    end
+    return false
+  end
+
   -- A lender's client adds a second hold, the loan, through which an owner in another client re-enters.
-  -- That owner and the lender share the lock, whichever of them has the higher token.
+  -- That owner and the lender share the lock, whichever of them has the higher token. So does an owner
+  -- to which the borrower has lent it in turn.
   local function is_linked_by_loan(hold, request, holds)
     local client, own_client = hold.ticket:match('^[^:]*'), request.ticket:match('^[^:]*')
     for ticket, loan in pairs(hold.permits == hold.limit and holds or {}) do
       local lender = ticket:match('^[^:]*')
       local lends_to_us = lender == client and loan.owner == request.owner
-      if loan.owner ~= '' and (lends_to_us or lender == own_client and loan.owner == hold.owner) then
+      local borrows_from_us = lender == own_client and
+        (loan.owner == hold.owner or client ~= own_client and has_hold_of(client, loan.owner, holds))
+      if loan.owner ~= '' and (lends_to_us or borrows_from_us) then
         return true
       end
     end
