@@ -213,6 +213,16 @@ fn reclaim_confirms_a_write_whose_receipt_is_lost() {
     check_programs(seed..seed + 1, generate_losses);
 }
 
+#[test]
+fn lender_reclaims_beside_its_borrowers_loan() {
+    check_programs(903_107..903_108, generate_losses);
+}
+
+#[test]
+fn release_is_repeated_until_the_gate_opens() {
+    check_programs(906_684..906_685, generate_losses);
+}
+
 fn generate_promotions(seed: u64) -> Program {
     fastrand::seed(seed);
     add_options(promotions::generate())

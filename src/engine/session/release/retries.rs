@@ -101,7 +101,9 @@ impl Retry {
             self.needs_warning = false;
             session.failures.release_failed(&self.ticket.request.lock, error);
         }
-        if elapsed >= lifetime || (self.is_refused && !self.ticket.was_used()) {
+        // A recovery wait can outlast a short lease, and a queue entry does not expire with that.
+        let has_expired = elapsed >= lifetime && !error.is_recovering();
+        if has_expired || (self.is_refused && !self.ticket.was_used()) {
             session.registry.unregister(&self.ticket);
             return None;
         }
