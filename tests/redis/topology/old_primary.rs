@@ -32,6 +32,10 @@ impl Service {
         let primary = start_primary();
         let replica = start_replica(&primary);
         wait_for_replicas(&primary, 1).await;
+        // Valkey lists a replica as online while it is still loading the snapshot.
+        let is_synchronized =
+            || replica.connection().ok(&["INFO"]).text().contains("master_link_status:up");
+        eventually("the replica's snapshot", is_synchronized).await;
         let name = Proxy::to(primary.port());
         Self {
             primary,
