@@ -43,14 +43,15 @@ async fn idle_client_sends_one_command_every_fifteen_seconds() {
     tokio::time::pause();
 
     let before = background_command_count(&server);
-    for _ in 0..10 * 60 {
+    // After ten minutes, the client also checks its epoch, whose commands depend on the real time.
+    for _ in 0..9 * 60 {
         tokio::time::advance(Duration::from_secs(1)).await;
         // Replies arrive in order, so this waits for all earlier commands.
         client.inspect("a").await.unwrap();
     }
     // The first count was a command too.
     let sent = background_command_count(&server) - before - 1;
-    assert!((35..=40).contains(&sent), "{sent} commands in ten minutes");
+    assert!((32..=36).contains(&sent), "{sent} commands in nine minutes");
 }
 
 /// Counts the commands that `inspect` does not cause.
