@@ -11,7 +11,7 @@ use lockwright::{Client, Guard, LockError, LossReason, WithError};
 use support::cluster::Cluster;
 use support::proxy::Proxy;
 use support::sentinel::{Sentinel, start_primary, start_replica, wait_for_replicas};
-use support::server::{ReservedPort, Server};
+use support::server::{ReservedPort, Server, free_port};
 use support::time::{TEST_TIMEOUT, eventually, with_timeout};
 use tokio::time::{sleep, timeout};
 
@@ -75,6 +75,23 @@ async fn holder_follows_its_name_to_the_promoted_replica() -> Result {
     guard.unlock().await?;
     assert!(rival.lock("a").try_lock().await?.is_some());
     Ok(())
+}
+
+/// Such a replica has no stream, so on loopback it resembles a new server, whose wait is brief.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn holder_follows_its_name_to_a_replica_that_never_synchronized() -> Result {
+    let mut service = Service::start().await;
+    let empty = Server::start_with(&["--replicaof", "127.0.0.1", &free_port().to_string()]);
+    let client = connect(&service.name.url()).await;
+    let guard = client.lock("a").lock().await?;
+    service.replica.kill();
+    empty.connection().ok(&["REPLICAOF", "NO", "ONE"]);
+    service.name.redirect_after(0, empty.port());
+
+    let rival = connect(&empty.url()).await;
+    assert!(rival.lock("a").try_lock().await?.is_none());
+    Ok(guard.unlock().await?)
 }
 
 /// It expires on the old primary, where a rival's confirmation still counts.

@@ -11,17 +11,16 @@ const NAME_LENGTH: usize = 16;
 /// `run_id` changes with each start of the process. A server that is demoted and promoted again keeps
 /// it, but has another parent.
 pub fn of(address: &Address, run_id: Option<&str>, replication: &Replication) -> Identity {
-    let parent = replication.parent_id();
     let facts = format!(
         "{} {}",
         run_id.unwrap_or_default(),
-        parent.unwrap_or_default()
+        replication.parent_id().unwrap_or_default()
     );
     Identity {
         name: sha1(&facts)[..NAME_LENGTH].to_owned(),
         is_hidden: run_id.is_none(),
         has_restarted: false,
-        is_local: is_this_machine(address) && run_id.is_some() && parent.is_none(),
+        is_local: is_this_machine(address) && run_id.is_some() && !replication.was_promoted(),
     }
 }
 
