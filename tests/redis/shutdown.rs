@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::Duration;
 
+use client_support::clients::wait_until_no_locks;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use support::cluster::Cluster;
@@ -124,6 +125,24 @@ fn exit_without_close_waits_for_its_releases() -> Result {
         );
         server.connection().ok(&["FLUSHALL"]);
     }
+    Ok(())
+}
+
+/// As in a test suite, which has a runtime for each test, and shares a slow server.
+#[test]
+#[ignore = "needs Redis"]
+fn exit_keeps_releasing_while_its_process_runs() -> Result {
+    let server = Server::start();
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let url = server.url() + "?lease=1h";
+    let guard = runtime.block_on(async { connect(url).await.lock("a").await })?;
+    runtime.spawn(guard.run(std::future::pending::<()>()));
+    server.signal("STOP");
+    drop(runtime);
+    // Longer than the exit's time limit, and than the request that was then in flight.
+    thread::sleep(2 * SECOND);
+    server.signal("CONT");
+    Runtime::new()?.block_on(async { wait_until_no_locks(&connect(server.url()).await).await });
     Ok(())
 }
 

@@ -7,7 +7,7 @@
 //!
 //! A hold whose guard still exists is released only when that guard is dropped, because its work
 //! may be running on another thread. Destructors block until the backend has replied, within an
-//! [`ExitBudget`].
+//! [`ExitBudget`]. If the process keeps running, the background thread tries for up to a lease.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, mpsc};
@@ -99,11 +99,12 @@ impl Exit {
             let (sender, receiver) = unbounded_channel();
             let _ = commands.insert(sender).send(release());
             let (backend, standby) = (session.backend.clone(), open.clone());
+            let deadline = Instant::now() + session.config.lease;
             runtime::background().spawn(async move {
                 let reopened = backend.reopen_for_exit().map(|it| it.backend);
                 drop(backend);
                 if let Some(backend) = reopened.or_else(|| standby()) {
-                    send_releases(&*backend, receiver).await;
+                    send_releases(&*backend, receiver, deadline).await;
                 }
             });
         }
@@ -191,7 +192,11 @@ pub fn on_session_dropped(session: &Session) {
 }
 
 /// Runs until no further command arrives. No release waits for the reply to an earlier one.
-async fn send_releases(backend: &dyn Backend, mut commands: UnboundedReceiver<Command>) {
+async fn send_releases(
+    backend: &dyn Backend,
+    mut commands: UnboundedReceiver<Command>,
+    deadline: Instant,
+) {
     let (mut in_flight, mut barriers) = (FuturesUnordered::new(), Vec::new());
     loop {
         if in_flight.is_empty() {
@@ -202,7 +207,7 @@ async fn send_releases(backend: &dyn Backend, mut commands: UnboundedReceiver<Co
             Some(_) = in_flight.next() => {}
             Some(command) = commands.recv(), if has_room => match command {
                 Command::Release(request) => in_flight.push(async move {
-                    retry(|| backend.call(Operation::Release, &request)).await
+                    retry(deadline, || backend.call(Operation::Release, &request)).await
                 }),
                 Command::Barrier(barrier) => barriers.push(barrier),
             },
@@ -215,7 +220,20 @@ async fn send_releases(backend: &dyn Backend, mut commands: UnboundedReceiver<Co
 }
 
 /// Gives up at once if the server is down, so that it does not delay the exit.
-async fn retry<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Option<T> {
-    let pause = |error: &BackendError| (!error.is_connection_refused()).then_some(POLL_INTERVAL);
-    retry_transient(EXIT_TIMEOUT, pause, call).await.ok()
+async fn retry<T, F: Future<Output = Result<T>>>(
+    deadline: Instant,
+    call: impl Fn() -> F,
+) -> Option<T> {
+    let started = Instant::now();
+    // After the time limit, no destructor is waiting.
+    let pause = || {
+        if started.elapsed() < EXIT_TIMEOUT {
+            POLL_INTERVAL
+        } else {
+            EXIT_TIMEOUT
+        }
+    };
+    let unless_refused = |error: &BackendError| (!error.is_connection_refused()).then(pause);
+    let limit = deadline.saturating_duration_since(started).max(EXIT_TIMEOUT);
+    retry_transient(limit, unless_refused, call).await.ok()
 }
