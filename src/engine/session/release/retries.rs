@@ -84,7 +84,8 @@ impl Retries {
 }
 
 impl Retry {
-    /// Schedules the next attempt, or gives up once the hold must have expired.
+    /// Schedules the next attempt, or gives up once the hold must have expired and the server is not
+    /// in a recovery wait. A release that only the wait keeps alive is repeated without a backoff.
     ///
     /// Even a refusal is retried if a task has used the hold: the alternative is to block all other
     /// clients, and an unknown error from a proxy may be temporary.
