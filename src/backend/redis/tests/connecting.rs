@@ -42,16 +42,24 @@ async fn idle_client_sends_one_command_every_fifteen_seconds() {
     tokio::task::spawn_blocking(move || stopped.recv());
     tokio::time::pause();
 
+    let idle = async |minutes: u32| {
+        for _ in 0..minutes * 60 {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            // Replies arrive in order, so this waits for all earlier commands.
+            client.inspect("a").await.unwrap();
+        }
+    };
+
     let before = background_command_count(&server);
-    // After ten minutes, the client also checks its epoch, whose commands depend on the real time.
-    for _ in 0..9 * 60 {
-        tokio::time::advance(Duration::from_secs(1)).await;
-        // Replies arrive in order, so this waits for all earlier commands.
-        client.inspect("a").await.unwrap();
-    }
+    idle(9).await;
     // The first count was a command too.
     let sent = background_command_count(&server) - before - 1;
     assert!((32..=36).contains(&sent), "{sent} commands in nine minutes");
+
+    // After ten minutes, it checks its epoch. That script's other commands depend on the real time.
+    let before = server.command_calls(&["hmget"]);
+    idle(2).await;
+    assert_eq!(server.command_calls(&["hmget"]) - before, 1);
 }
 
 /// Counts the commands that `inspect` does not cause.
