@@ -87,12 +87,13 @@ pub async fn readers_do_not_starve_a_writer(backend: &Backend) -> Result {
 /// it sees a batch. Without batching, it would see a single reader every time.
 pub async fn readers_are_batched_between_writers(backend: &Backend) -> Result {
     let [readers, first, second] = backend.clients().await;
-    let batch = async || reads_between_two_writes(&readers, [&first, &second]).await;
-    with_timeout("a batch of readers", async {
-        while batch().await? < 7 {}
-        Ok(())
-    })
-    .await
+    for _ in 0..100 {
+        let round = reads_between_two_writes(&readers, [&first, &second]);
+        if with_timeout("a round of readers", round).await? >= 7 {
+            return Ok(());
+        }
+    }
+    panic!("no round had a batch of readers");
 }
 
 /// Queues 40 readers between two writers, and returns how many enter before the second.
