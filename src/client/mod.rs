@@ -253,9 +253,9 @@ impl Client {
     ///
     /// Without this call, the runtime's shutdown releases what it can. A guard that outlives the
     /// runtime is lost as [`Closed`](crate::LossReason::Closed). Its lock ends when it is dropped,
-    /// or with its lease. On Redis, the releases at a runtime shutdown have one second. They need
-    /// up to five round trips, plus those of TLS and of selecting a database, so call this if the
-    /// server is far away.
+    /// or with its lease. The shutdown waits a second for its releases, which continue for up to a
+    /// lease if the process keeps running. On Redis, they need up to five round trips, plus those of
+    /// TLS and of selecting a database, so call this if the server is far away.
     ///
     /// # Cancel safety
     ///

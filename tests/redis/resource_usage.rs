@@ -73,15 +73,9 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
             anyhow::Ok(())
         }));
         if number % 100 == 99 {
-            let joins = async || server.command_calls(&["rpush"]);
-            count_reaches("the queue", u64::try_from(number + 1)?, joins).await;
-            // An unresponsive client is evicted, and its waiters can take 30 s to join again.
-            let length = admin.ok(&["LLEN", "lockwright:{a}:queue"]).int();
-            let was_evicted = length <= number && server.command_calls(&["lpop", "lrem"]) > 0;
-            assert!(
-                length == number + 1 || was_evicted,
-                "{length} after {number}"
-            );
+            let mut length = || admin.ok(&["LLEN", "lockwright:{a}:queue"]).int();
+            count_reaches("the queue", number + 1, async || length()).await;
+            assert_eq!(length(), number + 1);
         }
     }
     // Each recheck in a batch reads the head of the queue.
