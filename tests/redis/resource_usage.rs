@@ -9,11 +9,12 @@ use futures_util::future::try_join_all;
 use lockwright::{Client, Guard, LockError};
 use support::progress::count_reaches;
 use support::server::Server;
+use support::time::with_timeout_after;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::harness::{command, connect};
-use crate::{Result, SECOND};
+use crate::{MILLI, Result, SECOND};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
@@ -74,7 +75,13 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
         }));
         if number % 100 == 99 {
             let mut length = || admin.ok(&["LLEN", "lockwright:{a}:queue"]).int();
-            count_reaches("the queue", number + 1, async || length()).await;
+            // If a stall has got a waiter evicted, it returns only with its own recheck.
+            with_timeout_after("the queue", 30 * SECOND, async {
+                while length() <= number {
+                    sleep(MILLI).await;
+                }
+            })
+            .await;
             assert_eq!(length(), number + 1);
         }
     }
