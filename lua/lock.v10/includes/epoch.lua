@@ -9,8 +9,8 @@
     began      when the epoch began, in microseconds, as 16 digits
     key        the epoch's key, or nothing if a script cannot read it. It is in another slot
 
-  A flush breaks no connection, so a client cannot know of one. A request that finds a hash or a
-  hold missing therefore reads that key, and replies `closed` unless the epoch is open.
+  A flush breaks no connection, so a client cannot know of one. A request that finds a hash, a hold
+  or its queue entry missing therefore reads that key, and replies `closed` unless the epoch is open.
 ]]
 
 local epoch, pins = ARGV[#ARGV], false

@@ -103,6 +103,10 @@ local function acquire(lock, request)
   local position, has_rejoined
   if may_rejoin(request) and not state.holds[request.ticket] then
     position = queue_position(lock, request.entry)
+    -- Readers can have restored the hash before this client has heard of a flush.
+    if not position and is_closed(this_call) then
+      return 'closed'
+    end
     has_rejoined = not position
     position = position or restore_position(lock, request)
   end

@@ -66,6 +66,19 @@ fn open_epoch_changes_nothing() {
     }
 }
 
+/// After a flush, a reader's reclaim restores the hash, but not the queue.
+#[test]
+fn waiter_without_an_entry_checks_the_epoch() {
+    let (mut server, argument) = open_epoch("--");
+    let read = |server: &mut Server, operation, ticket| {
+        let argv = [operation, ticket, "1 1000000000 30000 ", "0", &argument];
+        server.eval(LOCK_SCRIPT, &["{a}", "{a}:queue"], &argv).unwrap().remove(0)
+    };
+    assert!(read(&mut server, "acquire", "holder:1").starts_with("granted"));
+    server.db.keys.remove(EPOCH_KEY);
+    assert_eq!(read(&mut server, "rejoin", "waiter:2"), "closed");
+}
+
 #[test]
 fn pinning_changes_only_expiries() {
     for seed in seeds(3) {

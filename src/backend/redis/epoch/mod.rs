@@ -8,7 +8,7 @@
 //! | How the data was lost | Who notices | What keeps others out until then |
 //! |---|---|---|
 //! | A restart or a failover | Each client, on its new connection | The client's [`gate`], which that connection has to pass |
-//! | A flush | The lock script, at the first missing hash or hold | That script. The new epoch is then announced to all clients |
+//! | A flush | The lock script, at the first missing hash, hold or queue entry | That script. The new epoch is then announced to all clients |
 //!
 //! # The wait
 //!
@@ -48,8 +48,8 @@
 //!    as the primary. Otherwise it gives up what the replicas may lack, before the next epoch can
 //!    open.
 //!
-//! A flush breaks no connection. So a request that finds a hash or a hold missing reads the epoch's
-//! key, and replies `closed` unless the epoch is open. The client repeats that request later.
+//! A flush breaks no connection. So a request that finds a hash, a hold or its queue entry missing reads
+//! the epoch's key, and replies `closed` unless the epoch is open. The client repeats that request later.
 //!
 //! # When the identity misleads
 //!

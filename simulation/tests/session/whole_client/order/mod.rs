@@ -609,6 +609,15 @@ fn deletion_during_a_joint_handoff_keeps_the_order_of_the_other_jobs() {
     );
 }
 
+/// A reader's poll is in flight during the flush, and arrives after another reader's reclaim.
+#[test]
+fn reader_that_has_not_heard_of_a_flush_passes_no_writer() {
+    let tally = &mut Tally::default();
+    for seed in [9581014810881, 9581014810902] {
+        assert_eq!(run(seed, Fault::Flush, Rechecks::Polling, tally), Ok(()));
+    }
+}
+
 /// The liveness lease of its evicted head expires when three of the runner's five jobs have returned.
 #[test]
 fn returning_runner_is_not_evicted_again() {
