@@ -7,7 +7,7 @@ use std::time::Duration;
 use client_support::caches::try_get;
 use client_support::harness::Backend;
 use lockwright::{Cache, Cached, Client};
-use support::time::with_timeout;
+use support::time::{eventually, with_timeout};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -97,7 +97,9 @@ pub async fn entries_outlast_a_pause_unless_they_are_written(backend: &Backend) 
     let writes = backend.client().await.cache::<u32>("c", 8);
     let (real_start, start) = (std::time::Instant::now(), Instant::now());
     with_timeout("the write", writes.write("a").lock()).await?.unlock().await?;
-    assert_eq!(frozen.cache.get_if_cached("b"), None);
+    assert_eq!(frozen.cache.get_if_cached("a"), None);
+    // On a cluster, this key can be under another shard's volume lease, which began later.
+    eventually("the lapse", || frozen.cache.get_if_cached("b").is_none()).await;
 
     // A paused clock has skipped the wait for the lease, which the frozen client measures in real
     // time. On a real server the two clocks agree.
