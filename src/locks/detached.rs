@@ -55,6 +55,9 @@ impl Guard {
     ///   in any client, it [combines](Lock::all) different kinds of lock, or the backend is not Redis, PostgreSQL,
     ///   MySQL or memory. This guard is released.
     ///
+    /// An [`Owner`](crate::Owner) that has re-entered a caller's lock, even in a multi-lock that then
+    /// failed, belongs to that holder until it has released the lock in every client.
+    ///
     /// # Cancel safety
     ///
     /// Dropping the future releases the lock.

@@ -33,6 +33,12 @@ fn client_agrees_with_the_model() {
     assert!(granted > 0);
 }
 
+/// The owner's next guard joins the holder that has lent it the lock, and so cannot be detached.
+#[test]
+fn failed_multi_lock_leaves_a_loan() {
+    assert!(run(12_242_359_000_006) > 0);
+}
+
 /// Returns how many acquires were granted.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn run(seed: u64) -> usize {
@@ -229,7 +235,17 @@ impl Program {
             result => result.unwrap(),
         };
         assert_eq!(guard.is_some(), expected, "whether the lock is granted");
-        let Some(guard) = guard else { return };
+        let Some(guard) = guard else {
+            // A multi-lock that fails at its second name has held the first, which can leave a loan.
+            let (first, request) = requests[0];
+            let model = &mut self.models[first];
+            if model.admits(request) {
+                model.acquire(id, request);
+                model.settle(self.now);
+                model.release(id);
+            }
+            return;
+        };
 
         let own = attempt.has_max_hold.then_some(self.now + u64::from(LIMIT));
         let callers = requests.iter().filter_map(|(_, request)| request.caller);
