@@ -51,6 +51,7 @@ pub struct Node {
     server: Mutex<Server>,
     script: String,
     started: Instant,
+    clock_lag: Mutex<Duration>,
     connections: Mutex<Vec<Arc<Connection>>>,
     faults_enabled: AtomicBool,
     stops: Mutex<Option<Stops>>,
@@ -205,6 +206,7 @@ impl Node {
                 false => script.to_owned(),
             },
             started: Instant::now(),
+            clock_lag: Mutex::default(),
             connections: Mutex::default(),
             faults_enabled: AtomicBool::new(true),
             stops: Mutex::default(),
@@ -247,8 +249,14 @@ impl Node {
     /// Returns the server, with its clock advanced to the current virtual time.
     pub fn server(&self) -> MutexGuard<'_, Server> {
         let mut server = self.server.lock().unwrap();
-        server.db.now_us = START_TIME_US + self.started.elapsed().as_micros() as i64;
+        let lag = self.clock_lag.lock().unwrap().as_micros() as i64;
+        server.db.now_us = START_TIME_US + self.started.elapsed().as_micros() as i64 - lag;
         server
+    }
+
+    /// Sets how far the server's clock is behind virtual time.
+    pub fn set_clock_lag(&self, lag: Duration) {
+        *self.clock_lag.lock().unwrap() = lag;
     }
 
     pub fn accept(&self, client_id: &str, events: UnboundedSender<InFlight>) -> Arc<Connection> {
@@ -410,6 +418,7 @@ impl Node {
             server: Mutex::new(take(&mut *self.server())),
             script: self.script.clone(),
             started: self.started,
+            clock_lag: Mutex::new(*self.clock_lag.lock().unwrap()),
             connections: Mutex::new(self.connections()),
             faults_enabled: AtomicBool::new(false),
             stops: Mutex::default(),

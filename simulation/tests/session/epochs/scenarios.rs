@@ -149,18 +149,23 @@ async fn grant_from_before_a_loss_is_requested_again() {
     assert!(acquire.await.unwrap().is_none());
 }
 
+/// A new epoch's first reader usually raises the token, which shows that the old hold has a gap. It
+/// does not if the new server's clock is behind that token, so the client has to drop the entry.
 #[tokio::test(start_paused = true)]
 async fn snapshot_does_not_revive_an_entry_that_a_writer_has_revoked() {
-    let site = Site::new();
-    let cache = Cache::new(site.holder.clone(), "c".to_owned(), 8);
-    let get = async |row: u64| *cache.get("x", async { Ok::<_, LockError>(row) }).await.unwrap();
-    assert_eq!(get(1).await, 1);
-    let snapshot = site.node.snapshot();
-    site.node.cut_off("holder");
-    lock(&site.rival, Kind::Write, "c:x").await.unwrap().unlock().await.unwrap();
-    site.restart(snapshot, SECOND).await;
-    sleep(GATE).await;
-    assert_eq!(get(2).await, 2);
+    for clock_lag in [Duration::ZERO, 60 * SECOND] {
+        let site = Site::new();
+        let cache = Cache::new(site.holder.clone(), "c".to_owned(), 8);
+        let load = async |row: u64| Ok::<_, LockError>(row);
+        assert_eq!(*cache.get("x", load(1)).await.unwrap(), 1);
+        let snapshot = site.node.snapshot();
+        site.node.cut_off("holder");
+        lock(&site.rival, Kind::Write, "c:x").await.unwrap().unlock().await.unwrap();
+        site.node.set_clock_lag(clock_lag);
+        site.restart(snapshot, SECOND).await;
+        sleep(GATE).await;
+        assert_eq!(*cache.get("x", load(2)).await.unwrap(), 2, "{clock_lag:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
