@@ -35,9 +35,17 @@ if ARGV[1] == 'reclaim' then
     return stored, holds
   end
 
+  local function client_with(hold)
+    return hold.ticket:match('^[^:]*')
+  end
+
+  local function has_survived(hold)
+    return not hold.since:find('^0')
+  end
+
   local function has_hold_of(client, owner, holds)
-    for ticket, hold in pairs(holds) do
-      if hold.owner == owner and ticket:match('^[^:]*') == client then
+    for _, hold in pairs(holds) do
+      if hold.owner == owner and client_with(hold) == client then
         return true
       end
     end
@@ -48,9 +56,9 @@ if ARGV[1] == 'reclaim' then
   -- That owner and the lender share the lock, whichever of them has the higher token. So does an owner
   -- to which the borrower has lent it in turn.
   local function is_linked_by_loan(hold, request, holds)
-    local client, own_client = hold.ticket:match('^[^:]*'), request.ticket:match('^[^:]*')
-    for ticket, loan in pairs(hold.permits == hold.limit and holds or {}) do
-      local lender = ticket:match('^[^:]*')
+    local client, own_client = client_with(hold), client_with(request)
+    for _, loan in pairs(hold.permits == hold.limit and holds or {}) do
+      local lender = client_with(loan)
       local lends_to_us = lender == client and loan.owner == request.owner
       local borrows_from_us = lender == own_client and
         (loan.owner == hold.owner or client ~= own_client and has_hold_of(client, loan.owner, holds))
@@ -71,9 +79,8 @@ if ARGV[1] == 'reclaim' then
     local used, has_younger_survivor = tonumber(request.permits), false
     for _, hold in pairs(holds) do
       if is_rival(hold, request, holds) then
-        local has_survived = not hold.since:find('^0')
         used = used + hold.permits
-        has_younger_survivor = has_younger_survivor or has_survived and hold.since + 0 > request.since + 0
+        has_younger_survivor = has_younger_survivor or has_survived(hold) and hold.since + 0 > request.since + 0
       end
     end
     local fits = used <= tonumber(request.limit)
@@ -86,11 +93,23 @@ if ARGV[1] == 'reclaim' then
     return not next(holds) or has_younger_survivor and not fits
   end
 
-  -- A snapshot brings back holds that had ended before this one was granted.
-  local function remove_predecessors(lock, request, holds)
+  -- A hold that is no rival may have ended too, and its owner could then re-enter it beside other holders.
+  -- The hash cannot tell, so exclusion comes first, and a live one is lost. One that another client has
+  -- restored is trusted, although that can be wrong if the snapshot is from after an earlier loss. The
+  -- caller's own holds need no trust, because its loans come first, with its highest token.
+  local function is_unsafe_to_keep(hold, request)
+    local adds_nothing = hold.owner == owner_of(request) and request.permits == request.limit
+    local is_trusted = not has_survived(hold) and client_with(hold) ~= client_with(request)
+    return hold.owner ~= '' and not adds_nothing and not is_trusted
+  end
+
+  -- A snapshot brings back holds that had ended before this one was granted. Within one token range, a
+  -- hold without an owner stays: nobody re-enters it, and it may have issued that token by a local handoff.
+  local function remove_predecessors(lock, request, holds, is_outdated)
     for ticket, hold in pairs(holds) do
       local conflicts = request.permits == request.limit or hold.permits == hold.limit
-      if conflicts and ticket ~= PAUSE_TICKET and is_rival(hold, request, holds) then
+      if conflicts and ticket ~= PAUSE_TICKET and (is_outdated or hold.owner ~= '')
+        and (is_unsafe_to_keep(hold, request) or is_rival(hold, request, holds)) then
         redis.call('HDEL', lock.key, ticket)
         publish(lock.key, ticket, 'gone ' .. ticket)
       end
@@ -121,8 +140,10 @@ if ARGV[1] == 'reclaim' then
     allow_writes(lock)
     write_hold(lock, range, request, request.lease, own)
     if not own then
+      -- The last token of a range shows that its writer had left, as after a downgrade.
+      local follows_holds = is_outdated or not is_exclusive and token == stored + TOKENS_PER_GRANT - 1
       redis.call('HDEL', lock.key, SUMMARY_FIELD)
-      remove_predecessors(lock, request, is_outdated and holds or {})
+      remove_predecessors(lock, request, follows_holds and holds or {}, is_outdated)
     end
     local is_contended = not lock.queue_key or has_waiters(lock)
     if lock.queue_key and is_contended and not own then

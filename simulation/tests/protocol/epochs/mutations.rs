@@ -47,8 +47,18 @@ mutations! {
         reclaim::forced_permit_stays_out_of_a_full_semaphore;
     reclaim_counts_stale_permits: lock, "has_younger_survivor and not fits" => "not fits",
         reclaim::permits_are_restored_to_a_semaphore_full_of_stale_holds;
-    reclaim_leaves_predecessors: lock, "is_outdated and holds or {}" => "{}",
+    reclaim_leaves_predecessors: lock, "follows_holds and holds or {}" => "{}",
         reclaim::holder_replaces_its_predecessors_in_a_snapshot;
+    reclaim_leaves_a_downgraded_writer: lock, "token == stored + TOKENS_PER_GRANT - 1" => "false",
+        reclaim::former_writer_cannot_reenter_beside_readers;
+    reclaim_leaves_its_owners_write: lock, "owner_of(request) and request.permits == request.limit" => "owner_of(request)",
+        reclaim::former_writer_cannot_reenter_beside_readers;
+    reclaim_trusts_a_surviving_lender: lock, "not has_survived(hold) and client_with" => "client_with",
+        reclaim::former_lender_cannot_reenter;
+    reclaim_trusts_its_own_client: lock, " and client_with(hold) ~= client_with(request)" => "",
+        reclaim::former_owner_in_the_holders_client_cannot_reenter;
+    reclaim_removes_the_lender_of_a_last_token: lock, "(is_outdated or hold.owner ~= '')" => "true",
+        reclaim::lender_survives_a_loan_with_the_last_token_of_its_range;
     reclaim_leaves_the_summary: lock, "redis.call('HDEL', lock.key, SUMMARY_FIELD)\n      remove_pre" => "remove_pre",
         reclaim::reader_is_restored_among_summarized_readers;
     reclaim_takes_its_owner_for_a_rival: lock, "owner_of(hold) ~= owner_of(request) and hold.ticket" => "hold.ticket",

@@ -8,12 +8,16 @@ use crate::{LOCK_KEY, MILLI, Micros, QUEUE_KEY};
 tests! {
     holder_keeps_its_token_through_an_empty_restart,
     holder_replaces_its_predecessors_in_a_snapshot,
+    former_owner_in_the_holders_client_cannot_reenter,
+    former_lender_cannot_reenter,
+    former_writer_cannot_reenter_beside_readers,
     permits_are_restored_to_a_semaphore_full_of_stale_holds,
     forced_holder_stays_out,
     forced_permit_stays_out_of_a_full_semaphore,
     holder_after_the_deadline_stays_out,
     upgrade_is_restored_in_either_order,
     lender_is_restored_beside_a_borrower_with_a_higher_token,
+    lender_survives_a_loan_with_the_last_token_of_its_range,
     reader_is_restored_among_summarized_readers,
     reader_follows_the_writer_of_a_restored_downgrade,
     readers_survive_a_second_restart_from_one_snapshot,
@@ -119,9 +123,77 @@ pub fn holder_replaces_its_predecessors_in_a_snapshot(mut site: Site) {
     assert_eq!(site.reclaim(&readers[0]), "gone");
 }
 
-/// The loan `a:2` always precedes its lender `a:1`.
+/// Its hold looks like a loan, whether it has survived or was restored after an earlier loss.
+pub fn former_owner_in_the_holders_client_cannot_reenter(mut site: Site) {
+    let [former, current] = ["former", "current"].map(|owner| format!("{EXCLUSIVE}{owner}"));
+    for was_restored in [false, true] {
+        let ended = site.hold("a:1", &former);
+        if was_restored {
+            site.restart(Keys::new());
+            assert_eq!(site.reclaim(&ended), "granted");
+            site.open();
+        }
+        let snapshot = site.snapshot();
+        site.release(&ended);
+        let holder = site.hold("a:2", &current);
+        site.restart(snapshot);
+        assert_eq!(site.reclaim(&holder), "granted");
+        site.open();
+        assert_eq!(site.request("try", "a:3", &former), "busy");
+        site.release(&holder);
+    }
+}
+
+/// The borrower has since acquired the lock by itself, in another client.
+pub fn former_lender_cannot_reenter(mut site: Site) {
+    let [lender, borrower] = ["lender", "borrower"].map(|owner| format!("{EXCLUSIVE}{owner}"));
+    let ended = ["a:1", "a:2"].map(|ticket| site.hold(ticket, &lender));
+    assert_eq!(site.request("assign", "a:2", &borrower), "granted");
+    let snapshot = site.snapshot();
+    ended.iter().for_each(|hold| site.release(hold));
+    let holder = site.hold("b:1", &borrower);
+    site.restart(snapshot);
+    assert_eq!(site.reclaim(&holder), "granted");
+    site.open();
+    assert_eq!(site.request("try", "a:3", &lender), "busy");
+}
+
+/// After a downgrade, the readers have the token range of the write. Otherwise they have the next one.
+pub fn former_writer_cannot_reenter_beside_readers(mut site: Site) {
+    let [write, read] = [EXCLUSIVE, READ].map(|terms| format!("{terms}owner"));
+    for is_downgrade in [true, false] {
+        let ended = site.hold("a:1", &write);
+        let snapshot = site.snapshot();
+        let downgraded = is_downgrade.then(|| site.hold("a:2", &read));
+        site.release(&ended);
+        let own = downgraded.unwrap_or_else(|| site.hold("a:2", &read));
+        let readers = [own, site.hold("b:1", READ)];
+        site.restart(snapshot);
+        assert_eq!(
+            readers.each_ref().map(|it| site.reclaim(it)),
+            ["granted"; 2]
+        );
+        site.open();
+        assert_ne!(
+            site.request("try", "a:3", &write),
+            "granted",
+            "{is_downgrade}"
+        );
+        readers.iter().for_each(|reader| site.release(reader));
+    }
+}
+
 pub fn lender_is_restored_beside_a_borrower_with_a_higher_token(mut site: Site) {
-    let lender = site.hold("a:1", EXCLUSIVE);
+    for lender_owner in ["", "lender"] {
+        restore_lender_and_borrower(&mut site, lender_owner);
+        site.restart(Keys::new());
+        site.open();
+    }
+}
+
+/// The loan `a:2` always precedes its lender `a:1`.
+fn restore_lender_and_borrower(site: &mut Site, lender_owner: &str) {
+    let lender = site.hold("a:1", &format!("{EXCLUSIVE}{lender_owner}"));
     let owned = |ticket: &str, token| Hold {
         ticket: ticket.to_owned(),
         terms: format!("{EXCLUSIVE}order"),
@@ -141,6 +213,20 @@ pub fn lender_is_restored_beside_a_borrower_with_a_higher_token(mut site: Site) 
         assert_eq!(order.map(|hold| site.reclaim(hold)), ["granted"; 3]);
         assert_eq!(site.holders(), ["a:1", "a:2", "b:1"]);
     }
+}
+
+/// Local handoffs have used up the lender's range.
+pub fn lender_survives_a_loan_with_the_last_token_of_its_range(mut site: Site) {
+    let lender = site.hold("a:1", EXCLUSIVE);
+    let loan = Hold {
+        ticket: "a:2".to_owned(),
+        terms: format!("{READ}borrower"),
+        token: lender.token + 63,
+        since: lender.since,
+    };
+    site.restart(site.snapshot());
+    assert_eq!(site.reclaim(&loan), "granted");
+    assert_eq!(site.holders(), ["a:1", "a:2"]);
 }
 
 /// The semaphore is never free, so all of these holds have the same token.
