@@ -13,7 +13,8 @@
     gone   for each hold that had ended before this one was granted
 
   A restored hold has a leading zero on its `since`. Unlike a hold that has survived, it says nothing
-  about how recent the server's data is.
+  about how recent the server's data is. An owner's exclusive hold gets that zero even if it has survived,
+  to show that its holder is alive.
 ]]
 
 local reclaim
@@ -94,9 +95,9 @@ if ARGV[1] == 'reclaim' then
   end
 
   -- A hold that is no rival may have ended too, and its owner could then re-enter it beside other holders.
-  -- The hash cannot tell, so exclusion comes first, and a live one is lost. One that another client has
-  -- restored is trusted, although that can be wrong if the snapshot is from after an earlier loss. The
-  -- caller's own holds need no trust, because its loans come first, with its highest token.
+  -- The hash cannot tell, so it is removed, and a live one is restored by its own reclaim. One that another
+  -- client has already reclaimed is trusted, which can be wrong if that was after an earlier loss. The
+  -- caller's own holds need no trust, because it sends its loans first, with its highest token.
   local function is_unsafe_to_keep(hold, request)
     local adds_nothing = hold.owner == owner_of(request) and request.permits == request.limit
     local is_trusted = not has_survived(hold) and client_with(hold) ~= client_with(request)
@@ -137,6 +138,9 @@ if ARGV[1] == 'reclaim' then
     -- A shared hold that began under an exclusive one has the first token of its range, not the last.
     local is_exclusive = request.permits == request.limit
     local range = format_int(math.max(stored, (is_exclusive or is_outdated) and token or 0))
+    if own and is_exclusive and request.owner ~= '' and has_survived(own) then
+      own.since = '0' .. own.since
+    end
     allow_writes(lock)
     write_hold(lock, range, request, request.lease, own)
     if not own then

@@ -57,6 +57,8 @@ mutations! {
         reclaim::former_lender_cannot_reenter;
     reclaim_trusts_its_own_client: lock, " and client_with(hold) ~= client_with(request)" => "",
         reclaim::former_owner_in_the_holders_client_cannot_reenter;
+    reclaim_leaves_no_sign_of_life: lock, "own.since = '0' .. own.since" => "",
+        reclaim::lender_in_a_snapshot_survives_a_borrower_with_a_higher_token;
     reclaim_removes_the_lender_of_a_last_token: lock, "(is_outdated or hold.owner ~= '')" => "true",
         reclaim::lender_survives_a_loan_with_the_last_token_of_its_range;
     reclaim_leaves_the_summary: lock, "redis.call('HDEL', lock.key, SUMMARY_FIELD)\n      remove_pre" => "remove_pre",

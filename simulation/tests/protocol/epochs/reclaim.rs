@@ -18,6 +18,7 @@ tests! {
     upgrade_is_restored_in_either_order,
     lender_is_restored_beside_a_borrower_with_a_higher_token,
     lender_survives_a_loan_with_the_last_token_of_its_range,
+    lender_in_a_snapshot_survives_a_borrower_with_a_higher_token,
     reader_is_restored_among_summarized_readers,
     reader_follows_the_writer_of_a_restored_downgrade,
     readers_survive_a_second_restart_from_one_snapshot,
@@ -213,6 +214,35 @@ fn restore_lender_and_borrower(site: &mut Site, lender_owner: &str) {
         assert_eq!(order.map(|hold| site.reclaim(hold)), ["granted"; 3]);
         assert_eq!(site.holders(), ["a:1", "a:2", "b:1"]);
     }
+}
+
+/// If the borrower comes first, it removes what it cannot tell from ended holds, and they are restored.
+pub fn lender_in_a_snapshot_survives_a_borrower_with_a_higher_token(mut site: Site) {
+    let [lender, mut loan] = ["a:1", "a:2"].map(|it| site.hold(it, &format!("{EXCLUSIVE}lender")));
+    loan.terms = format!("{EXCLUSIVE}borrower");
+    assert_eq!(site.request("assign", "a:2", &loan.terms), "granted");
+    let snapshot = site.snapshot();
+    let [writer, reader] = [EXCLUSIVE, READ].map(|terms| Hold {
+        ticket: "b:1".to_owned(),
+        terms: format!("{terms}borrower"),
+        token: lender.token + 1000,
+        since: lender.since,
+    });
+    for order in [
+        [&loan, &lender, &writer],
+        [&loan, &writer, &lender],
+        [&writer, &loan, &lender],
+        [&loan, &lender, &reader],
+    ] {
+        site.restart(snapshot.clone());
+        assert_eq!(order.map(|hold| site.reclaim(hold)), ["granted"; 3]);
+        assert_eq!(site.holders(), ["a:1", "a:2", "b:1"]);
+    }
+    // A reader is not recognized as a borrower, so a lender that follows it is told of its loss.
+    site.restart(snapshot);
+    assert_eq!(site.reclaim(&reader), "granted");
+    site.reclaim(&loan);
+    assert_eq!(site.reclaim(&lender), "gone");
 }
 
 /// Local handoffs have used up the lender's range.
