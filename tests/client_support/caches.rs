@@ -8,6 +8,7 @@ use std::{fmt, io};
 
 use futures_util::FutureExt;
 use lockwright::{Cache, Client, LoadError, LockError};
+use support::time::with_timeout;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -89,6 +90,18 @@ impl fmt::Display for Id {
 
 pub fn cached(cache: &Cache<u32>, key: &str) -> Option<u32> {
     cache.get_if_cached(key).as_deref().copied()
+}
+
+/// Repeats a lookup until its value is served without a request. On several threads, a client can learn
+/// of its first connection after its first lookup, and must then confirm that value.
+pub async fn fill(cache: &Cache<u32>, key: &str, value: u32) -> Result {
+    with_timeout("a cached value", async {
+        while cached(cache, key) != Some(value) {
+            assert_eq!(try_get(cache, key, value).await?, value);
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Repeats a lookup until its load runs. The sender then makes that load return.

@@ -88,12 +88,17 @@ impl Backend {
         }
     }
 
-    /// Connects a client that has its own settings. On Redlock, it first reaches every server,
-    /// because a late connection can reorder waiters and makes caches confirm their entries.
+    /// Connects a client that has its own settings. On Redlock and on a cluster, it first reaches every
+    /// server, because a late connection can reorder waiters and makes caches confirm their entries.
     pub async fn connect(&self, connect: Connect) -> anyhow::Result<Client> {
         let client = connect.await?;
         if self.is_redlock() {
             wait_for_all_servers(&client).await?;
+        } else if self.url().starts_with("redis-cluster") {
+            // A name on each shard. Unlike a listing, this waits until the shard's epoch is open.
+            for name in ["a", "b", "c"] {
+                client.lock(name).is_locked().await?;
+            }
         }
         Ok(client)
     }

@@ -1,6 +1,6 @@
 //! A cache serves no value from before a write, although the server has forgotten its readers.
 
-use client_support::caches::{cached, try_get};
+use client_support::caches::{cached, fill, try_get};
 use futures_util::future::try_join_all;
 use lockwright::Cache;
 use support::proxy::Proxy;
@@ -19,12 +19,11 @@ async fn assert_no_stale_value(mut deployment: Deployment, fault: Fault) -> Resu
     let (reader, writer) = tokio::join!(deployment.connect(), deployment.connect());
     let (reader, writer) = (reader.cache("c", 10), writer.cache("c", 10));
     // The snapshot has the readers of two keys, of which a writer then revokes one.
-    try_get(&reader, "saved", 1).await?;
-    try_get(&reader, "revoked", 1).await?;
+    fill(&reader, "saved", 1).await?;
+    fill(&reader, "revoked", 1).await?;
     deployment.save();
     write(&writer, "revoked").await?;
-    try_get(&reader, "unsaved", 1).await?;
-    assert_eq!(cached(&reader, "unsaved"), Some(1));
+    fill(&reader, "unsaved", 1).await?;
 
     deployment.inject(fault);
     for key in ["unsaved", "saved"] {
@@ -79,8 +78,7 @@ async fn reader_that_hears_nothing_stops_its_hits_before_the_first_write() -> Re
     let proxy = Proxy::to(server.port());
     let writer = connect(server.url()).await.cache("c", 10);
     let reader = connect(proxy.url()).await.cache("c", 10);
-    try_get(&reader, "a", 1).await?;
-    assert_eq!(cached(&reader, "a"), Some(1));
+    fill(&reader, "a", 1).await?;
 
     proxy.go_silent();
     server.restart();
