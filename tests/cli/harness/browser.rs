@@ -7,7 +7,7 @@ use anyhow::Context;
 use serde_json::{Value, json};
 use support::http;
 use support::server::free_port;
-use support::time::within;
+use support::time::{with_timeout, within};
 use tokio::process::Command;
 use tokio::time::sleep;
 
@@ -130,12 +130,21 @@ impl Browser {
         .await
     }
 
+    /// Waits for the element, because the page can draw it some time after a tap.
     pub async fn center_of(&self, selector: &str) -> Result<Point> {
         let expression = format!(
-            "(box => ({{ x: box.x + box.width / 2, y: box.y + box.height / 2 }}))\
-             (document.querySelector({selector:?}).getBoundingClientRect())"
+            "(box => box && {{ x: box.x + box.width / 2, y: box.y + box.height / 2 }})\
+             (document.querySelector({selector:?})?.getBoundingClientRect())"
         );
-        Ok(serde_json::from_value(self.evaluate(&expression).await?)?)
+        with_timeout(selector, async {
+            loop {
+                if let Some(center) = serde_json::from_value(self.evaluate(&expression).await?)? {
+                    return Ok(center);
+                }
+                sleep(50 * MILLI).await;
+            }
+        })
+        .await
     }
 
     /// Taps twice. The events' timestamps are 150 ms apart, however slowly they are delivered.
