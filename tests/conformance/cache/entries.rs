@@ -1,6 +1,6 @@
 //! How long a cached value lasts, and what frees it.
 
-use client_support::caches::load_of;
+use client_support::caches::{fill, load_of};
 use client_support::clients::wait_until_no_locks;
 use client_support::harness::Backend;
 use lockwright::{LockError, Owner};
@@ -72,10 +72,12 @@ pub async fn idle_cache_gives_way_to_an_upgrade(backend: &Backend) -> Result {
 pub async fn live_reader_keeps_its_entries_beyond_one_lease(backend: &Backend) -> Result {
     let [reader, writer] = backend.clients().await;
     let cache = reader.cache("c", 8).lease(4 * SECOND);
-    cache.get("idle", load_of(1)).await?;
+    fill(&cache, "idle", 1).await?;
     let slow_load = async {
+        // The writer waits past the end of the first lease, but not for the 5 s that cancel a load.
+        sleep(2 * SECOND).await;
         let write = tokio::spawn(writer.rw_lock("c:busy").write().lock());
-        sleep(5 * SECOND).await;
+        sleep(3 * SECOND).await;
         assert!(!write.is_finished());
         anyhow::Ok(1)
     };
