@@ -223,6 +223,12 @@ fn release_is_repeated_until_the_gate_opens() {
     check_programs(906_684..906_685, generate_losses);
 }
 
+/// A server vanishes while it waits for its holders, and the client still takes it to be waiting.
+#[test]
+fn timeout_is_kept_if_a_closed_gate_falls_silent() {
+    check_programs(5_150_083..5_150_084, generate_losses);
+}
+
 fn generate_promotions(seed: u64) -> Program {
     fastrand::seed(seed);
     add_options(promotions::generate())

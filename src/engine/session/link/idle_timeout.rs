@@ -8,7 +8,8 @@
 //! backlog is not unavailable, and cancelling its requests would only add releases to the backlog.
 //!
 //! Nor is a server that waits for its holders after a loss of data. A timeout then ends on time, with
-//! that reason, but a single attempt has no time of its own to keep, and waits for its answer.
+//! that reason, but a single attempt has no time of its own to keep, and waits for its answer. If that
+//! server vanishes before the deadline, the time that it has spent waiting counts as idle.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -55,10 +56,13 @@ impl Replies {
             let replies = self.0.load(Relaxed);
             sleep(CHECK_INTERVAL).await;
             if names.iter().any(|name| backend.is_recovering((**name).as_ref())) {
-                if !is_single_attempt && deadline <= Instant::now() {
+                if is_single_attempt {
+                    idle_checks = 0;
+                } else if deadline <= Instant::now() {
                     return BackendError::recovering().into();
+                } else {
+                    idle_checks += 1;
                 }
-                idle_checks = 0;
             } else if self.0.load(Relaxed) != replies
                 && names.iter().all(|name| backend.accepts_requests_for((**name).as_ref()))
             {
