@@ -72,6 +72,9 @@ pub enum Event {
     #[allow(dead_code, reason = "only etcd and ZooKeeper send it")]
     Unreachable,
     /// Events are delivered again, possibly by a different server.
+    ///
+    /// The first one casts no doubt on any ticket. So a backend must send this or `Disconnected` for a
+    /// connection that has served a request, before it reports another connection.
     Reconnected,
     /// The client has moved to another primary, which may lack the former one's latest changes.
     PrimaryChanged(LostWrites),

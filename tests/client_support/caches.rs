@@ -92,8 +92,8 @@ pub fn cached(cache: &Cache<u32>, key: &str) -> Option<u32> {
     cache.get_if_cached(key).as_deref().copied()
 }
 
-/// Repeats a lookup until its value is served without a request. On several threads, a client can learn
-/// of its first connection after its first lookup, and must then confirm that value.
+/// Repeats a lookup until its value is served without a request. With several servers, a client can
+/// connect to another one after its first lookup, and must then confirm that value.
 pub async fn fill(cache: &Cache<u32>, key: &str, value: u32) -> Result {
     with_timeout("a cached value", async {
         while cached(cache, key) != Some(value) {

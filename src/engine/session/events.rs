@@ -12,21 +12,29 @@ use super::{Session, recovery};
 use crate::protocol::{Event, LossKind, Operation, Request};
 use crate::telemetry;
 
+/// Which connection the next [`Event::Reconnected`] reports. Several servers have only one `First`.
+#[derive(PartialEq)]
+enum Connection {
+    First,
+    Later,
+}
+
 pub fn spawn(session: &Arc<Session>, mut events: UnboundedReceiver<Event>) {
     let weak = Arc::downgrade(session);
     session.tasks.spawn(async move {
+        let mut next = Connection::First;
         while let Some(event) = events.recv().await
             && let Some(session) = weak.upgrade()
         {
             // A closing client has given up its tickets, and would mistake them for orphans.
             if session.ensure_open().is_ok() {
-                handle_event(session, event);
+                handle_event(session, event, &mut next);
             }
         }
     });
 }
 
-fn handle_event(session: Arc<Session>, event: Event) {
+fn handle_event(session: Arc<Session>, event: Event, next: &mut Connection) {
     match event {
         Event::Granted {
             lock,
@@ -62,6 +70,7 @@ fn handle_event(session: Arc<Session>, event: Event) {
             session.waiting.wake_all();
         }
         Event::Disconnected => {
+            *next = Connection::Later;
             telemetry::disconnected();
             session.link.on_disconnected();
             session.registry.for_each(Ticket::on_disconnected);
@@ -71,12 +80,19 @@ fn handle_event(session: Arc<Session>, event: Event) {
         Event::DataLost(loss) => {
             // A connection that has yet to be used is no outage.
             if loss.kind != LossKind::BeforeFirstUse {
+                *next = Connection::Later;
                 session.link.on_disconnected();
             }
             recovery::start(&session, loss);
         }
         Event::Unconfirmed => {
             recovery::fall_back(&*session.backend, session.registry.filter(|_| true))
+        }
+        // On several threads, the first requests can overtake this event. Their replies stay valid.
+        Event::Reconnected if *next == Connection::First => {
+            *next = Connection::Later;
+            session.link.on_reconnected();
+            session.waiting.wake_all();
         }
         Event::Reconnected => {
             session.failures.reconnected();
@@ -107,5 +123,83 @@ fn deliver(session: &Session, lock: &str, ticket_id: &str, apply: impl FnOnce(&A
         session
             .tasks
             .spawn(async move { backend.call(Operation::Revoke, &request).await });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::sync::mpsc::unbounded_channel;
+
+    use super::*;
+    use crate::engine::{MIN_WINDOW, SessionConfig};
+    use crate::protocol::{
+        Backend, BackendHandle, Capabilities, DataLoss, Kind, LockInfo, Reply, Result,
+    };
+
+    const LEASE: Duration = Duration::from_secs(30);
+
+    struct Silent;
+
+    #[async_trait::async_trait]
+    impl Backend for Silent {
+        fn capabilities(&self) -> Capabilities {
+            Capabilities::new("test", &[])
+        }
+
+        async fn call(&self, _: Operation, _: &Request) -> Result<Reply> {
+            std::future::pending().await
+        }
+
+        async fn inspect(&self, _: &str) -> Result<Vec<LockInfo>> {
+            Ok(Vec::new())
+        }
+    }
+
+    /// Returns whether a `Reconnected` after these events casts doubt on a request that it finds.
+    async fn reconnect_doubts_a_request(earlier: Vec<Event>) -> bool {
+        let (sender, events) = unbounded_channel();
+        let config = SessionConfig {
+            client_id: "client".into(),
+            namespace: None,
+            lease: LEASE,
+            unavailable_after: LEASE,
+            min_cache_window: MIN_WINDOW,
+        };
+        let backend = Arc::new(Silent);
+        let session = Session::start(BackendHandle { backend, events }, config);
+        let handled = || sleep(Duration::from_millis(1));
+        earlier.into_iter().for_each(|event| sender.send(event).unwrap());
+        handled().await;
+
+        let ticket = session.register("a".into(), Kind::Read, 1, None, LEASE, &Default::default());
+        let sent_at = ticket.now();
+        handled().await;
+        sender.send(Event::Reconnected).unwrap();
+        handled().await;
+        ticket.is_unconfirmed_since(sent_at)
+    }
+
+    fn loss(kind: LossKind) -> Event {
+        Event::DataLost(DataLoss::new(kind).0)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_overtakes_the_first_connection_event_stays_valid() {
+        assert!(!reconnect_doubts_a_request(vec![]).await);
+        assert!(!reconnect_doubts_a_request(vec![loss(LossKind::BeforeFirstUse)]).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn any_later_connection_may_have_lost_a_request() {
+        for earlier in [
+            Event::Reconnected,
+            Event::Disconnected,
+            loss(LossKind::Flush),
+            loss(LossKind::NewServer),
+        ] {
+            assert!(reconnect_doubts_a_request(vec![earlier]).await);
+        }
     }
 }

@@ -78,7 +78,8 @@ async fn reader_that_hears_nothing_stops_its_hits_before_the_first_write() -> Re
     let proxy = Proxy::to(server.port());
     let writer = connect(server.url()).await.cache("c", 10);
     let reader = connect(proxy.url()).await.cache("c", 10);
-    fill(&reader, "a", 1).await?;
+    try_get(&reader, "a", 1).await?;
+    assert_eq!(cached(&reader, "a"), Some(1));
 
     proxy.go_silent();
     server.restart();
