@@ -321,6 +321,13 @@ fn siblings_that_look_up_each_others_keys_log_their_cycle() {
     assert!(check_programs(seed..seed + 1, generate).cycle_warnings() > 0);
 }
 
+/// Only one reply in ten is fast, so spikes are rare. A lookup follows a page that has 61 keys to lock.
+#[test]
+fn first_spike_under_a_cpu_quota_counts_later() {
+    let seed = 15606264243424;
+    run(seed, &generate(seed)).unwrap();
+}
+
 #[test]
 fn writer_waits_for_one_load_of_a_distant_cache() {
     for seed in seeds(30).take(30) {

@@ -24,6 +24,9 @@ const SPIKE_RATIO: u32 = 3;
 /// One spike can be the start of an overload, such as a whole fleet that reconnects.
 const MIN_SPIKES: u32 = 2;
 
+/// Two spikes are alike if they differ by less than this share.
+const LIKENESS: f64 = 0.1;
+
 /// The jitter is this multiple of the longest spike, since a few samples miss the extremes.
 const MARGIN: f64 = 1.5;
 const MAX_JITTER: Duration = Duration::from_secs(1);
@@ -41,6 +44,8 @@ pub struct Jitter {
 struct Spikes {
     count: u32,
     longest: Duration,
+    /// The latest one that has not counted.
+    doubtful: Option<Duration>,
 }
 
 /// A round trip above [`MAX_JITTER`] is a stall, not a spike.
@@ -67,8 +72,14 @@ impl Jitter {
 
     pub fn record_spike(&mut self, round_trip: Duration) {
         tracing::trace!(?round_trip, "the cache window allows for uneven delay");
-        self.in_epoch.count += 1;
+        let is_alike = |it: &mut Duration| it.abs_diff(round_trip) < round_trip.mul_f64(LIKENESS);
+        self.in_epoch.count += 1 + u32::from(self.in_epoch.doubtful.take_if(is_alike).is_some());
         self.in_epoch.longest = self.in_epoch.longest.max(round_trip);
+    }
+
+    /// It counts once a spike of the same length follows, as under a CPU quota.
+    pub fn record_doubtful_spike(&mut self, round_trip: Duration) {
+        self.in_epoch.doubtful = Some(round_trip);
     }
 
     pub fn forget_old_spikes(&mut self, now: Instant) {

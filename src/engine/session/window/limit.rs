@@ -246,16 +246,19 @@ impl Limit {
         self.is_behind || self.cut_at.is_some_and(|at| time - at < BURST_PAUSE)
     }
 
-    /// The bursts of a fleet cause spikes too. So while they are allowed, a spike counts only if the jitter
-    /// already explains it.
+    /// The bursts of a fleet cause spikes too. So while they are allowed, a spike is doubtful unless the
+    /// jitter already explains it.
     fn measure_jitter(&mut self, sent: Sent, round_trip: Duration) {
         let late_after = self.late_after();
         if sent.previous_round_trip <= late_after
             && round_trip > self.late_without_jitter()
             && is_spike(sent.previous_round_trip, round_trip)
-            && (round_trip <= late_after || self.are_bursts_paused(sent.at))
         {
-            self.jitter.record_spike(round_trip);
+            if round_trip <= late_after || self.are_bursts_paused(sent.at) {
+                self.jitter.record_spike(round_trip);
+            } else {
+                self.jitter.record_doubtful_spike(round_trip);
+            }
         }
     }
 
