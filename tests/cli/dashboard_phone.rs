@@ -31,6 +31,8 @@ async fn double_tap_neither_confirms_nor_asks_again() -> Result {
     let dashboard = Dashboard::start(&fixture.server.url()).await?;
     let page = open_on_phone(&dashboard, "/").await?;
     page.wait_for("#list", "web-3").await?;
+    // The charts appear with their second sample, and push the list down.
+    page.wait_until_shown("#past").await?;
     let (release, confirm) = (
         async || page.center_of("#holds button").await,
         async || page.center_of("#yes").await,

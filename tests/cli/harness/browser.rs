@@ -7,7 +7,7 @@ use anyhow::Context;
 use serde_json::{Value, json};
 use support::http;
 use support::server::free_port;
-use support::time::{with_timeout, within};
+use support::time::within;
 use tokio::process::Command;
 use tokio::time::sleep;
 
@@ -16,6 +16,9 @@ use crate::{MILLI, Result};
 
 /// The page ignores a click that comes sooner after one that has opened or closed its dialog.
 const DOUBLE_TAP: Duration = Duration::from_millis(500);
+
+/// A page can take several polls of many locks to show something.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A position in the viewport, in CSS pixels.
 #[derive(Clone, Copy, serde::Deserialize, serde::Serialize)]
@@ -79,8 +82,7 @@ impl Browser {
     }
 
     pub async fn wait_for(&self, selector: &str, text: &str) -> Result {
-        // A page can take several polls of many locks to show the text.
-        within(Duration::from_secs(120), async {
+        within(PAGE_TIMEOUT, async {
             let mut shown = Value::Null;
             while !self.has_text(selector, text).await? {
                 let query = format!("document.querySelector({selector:?})?.textContent");
@@ -130,21 +132,24 @@ impl Browser {
         .await
     }
 
-    /// Waits for the element, because the page can draw it some time after a tap.
-    pub async fn center_of(&self, selector: &str) -> Result<Point> {
-        let expression = format!(
-            "(box => box && {{ x: box.x + box.width / 2, y: box.y + box.height / 2 }})\
-             (document.querySelector({selector:?})?.getBoundingClientRect())"
-        );
-        with_timeout(selector, async {
-            loop {
-                if let Some(center) = serde_json::from_value(self.evaluate(&expression).await?)? {
-                    return Ok(center);
-                }
+    pub async fn wait_until_shown(&self, selector: &str) -> Result {
+        let is_shown = format!("document.querySelector({selector:?})?.checkVisibility()");
+        within(PAGE_TIMEOUT, async {
+            while self.evaluate(&is_shown).await? != true {
                 sleep(50 * MILLI).await;
             }
+            Ok(())
         })
         .await
+    }
+
+    pub async fn center_of(&self, selector: &str) -> Result<Point> {
+        self.wait_until_shown(selector).await?;
+        let expression = format!(
+            "(box => ({{ x: box.x + box.width / 2, y: box.y + box.height / 2 }}))\
+             (document.querySelector({selector:?}).getBoundingClientRect())"
+        );
+        Ok(serde_json::from_value(self.evaluate(&expression).await?)?)
     }
 
     /// Taps twice. The events' timestamps are 150 ms apart, however slowly they are delivered.
