@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use client_support::clients::wait_for_waiters;
 use client_support::harness::Backend;
 use lockwright::{Client, Guard, Lock};
-use support::time::with_timeout;
+use support::time::{eventually, with_timeout};
 
 use crate::Result;
 
@@ -32,6 +32,8 @@ pub async fn waiters_acquire_in_fifo_order(backend: &Backend) -> Result {
         }));
         wait_for_waiters(&clients[0], "a", n + 1).await;
     }
+    // A waiter can be listed before it learns its position, which a release would change.
+    eventually("a position", || !positions.lock().unwrap().is_empty()).await;
     guard.unlock().await?;
     for task in tasks {
         with_timeout("the waiter", task).await??;
