@@ -77,7 +77,7 @@ impl Jitter {
         self.in_epoch.longest = self.in_epoch.longest.max(round_trip);
     }
 
-    /// It counts once a spike of the same length follows, as under a CPU quota.
+    /// It counts only if a counted spike of a similar length follows in this epoch, as under a CPU quota.
     pub fn record_doubtful_spike(&mut self, round_trip: Duration) {
         self.in_epoch.doubtful = Some(round_trip);
     }
