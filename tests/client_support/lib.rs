@@ -8,6 +8,7 @@ pub mod caches;
 pub mod clients;
 pub mod harness;
 pub mod outage;
+pub mod virtual_time;
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
 
+use client_support::virtual_time::in_virtual_time;
 use lockwright::{Client, Lock, LockError, Owner};
 
 use crate::Result;
@@ -114,32 +115,34 @@ async fn messages_abbreviate_a_long_list_of_names() -> Result {
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn keep_for_above_a_day_keeps_the_lock_for_a_day_and_fails() -> Result {
-    let client = Client::connect("memory://").await?;
-    let (day, week) = (24 * crate::HOUR, 7 * 24 * crate::HOUR);
-    client.lock("exact").await?.keep_for(day).await?;
-    for result in [
-        client.lock("guard").await?.keep_for(week).await,
-        client.lock("call").call(async |held| held.keep_for(week)).await,
-        client
-            .lock("write")
-            .call_to_completion(async move |held| held.keep_for(week))
-            .await,
-        client.lock("detached").await?.detach(week).await.map(drop),
-    ] {
-        let is_refused =
-            matches!(&result, Err(LockError::Refused(text)) if text.contains("24 hours"));
-        assert!(is_refused, "{result:?}");
-    }
-    let held = async || {
-        anyhow::Ok(Vec::from_iter(
-            client.inspect("*").await?.into_iter().map(|it| it.name),
-        ))
-    };
-    tokio::time::sleep(day - crate::SECOND).await;
-    assert_eq!(held().await?, ["call", "exact", "guard", "write"]);
-    tokio::time::sleep(2 * crate::SECOND).await;
-    assert_eq!(held().await?, [""; 0]);
-    Ok(())
+#[test]
+fn keep_for_above_a_day_keeps_the_lock_for_a_day_and_fails() -> Result {
+    in_virtual_time(async {
+        let client = Client::connect("memory://").await?;
+        let (day, week) = (24 * crate::HOUR, 7 * 24 * crate::HOUR);
+        client.lock("exact").await?.keep_for(day).await?;
+        for result in [
+            client.lock("guard").await?.keep_for(week).await,
+            client.lock("call").call(async |held| held.keep_for(week)).await,
+            client
+                .lock("write")
+                .call_to_completion(async move |held| held.keep_for(week))
+                .await,
+            client.lock("detached").await?.detach(week).await.map(drop),
+        ] {
+            let is_refused =
+                matches!(&result, Err(LockError::Refused(text)) if text.contains("24 hours"));
+            assert!(is_refused, "{result:?}");
+        }
+        let held = async || {
+            anyhow::Ok(Vec::from_iter(
+                client.inspect("*").await?.into_iter().map(|it| it.name),
+            ))
+        };
+        tokio::time::sleep(day - crate::SECOND).await;
+        assert_eq!(held().await?, ["call", "exact", "guard", "write"]);
+        tokio::time::sleep(2 * crate::SECOND).await;
+        assert_eq!(held().await?, [""; 0]);
+        Ok(())
+    })
 }

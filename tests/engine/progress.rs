@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::future::pending;
 
+use client_support::virtual_time::in_virtual_time;
 use support::progress::{count_reaches, try_join_steadily};
 use support::time::TEST_TIMEOUT;
 use tokio::time::sleep;
@@ -37,9 +38,11 @@ async fn stalled_workload_fails() {
     drop(try_join_steadily(steps).await);
 }
 
-#[tokio::test(start_paused = true)]
+#[test]
 #[should_panic = "progress stopped"]
-async fn oscillating_count_fails() {
-    let count = Cell::new(0);
-    count_reaches("two", 2, async || count.replace(1 - count.get())).await;
+fn oscillating_count_fails() {
+    in_virtual_time(async {
+        let count = Cell::new(0);
+        count_reaches("two", 2, async || count.replace(1 - count.get())).await;
+    })
 }

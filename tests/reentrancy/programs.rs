@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::task::Poll;
 
+use client_support::virtual_time::in_virtual_time;
 use fastrand::Rng;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -40,36 +41,37 @@ fn failed_multi_lock_leaves_a_loan() {
 }
 
 /// Returns how many acquires were granted.
-#[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn run(seed: u64) -> usize {
-    let mut program = Program {
-        rng: Rng::with_seed(seed),
-        clients: clients().await,
-        owners: [Owner::new(), Owner::new()],
-        top: Site::top(),
-        models: Default::default(),
-        live: BTreeMap::new(),
-        lost: Vec::new(),
-        parked: Vec::new(),
-        now: 0,
-        last_id: 0,
-        trace: Vec::new(),
-    };
-    let steps = async {
-        let start = Instant::now();
-        for _ in 0..STEPS {
-            let step = timeout(4 * SECOND, program.step()).await;
-            step.expect("the step hangs");
-            program.now += STEP;
-            sleep_until(start + SECOND * program.now as u32).await;
-            program.check().await;
+fn run(seed: u64) -> usize {
+    in_virtual_time(async {
+        let mut program = Program {
+            rng: Rng::with_seed(seed),
+            clients: clients().await,
+            owners: [Owner::new(), Owner::new()],
+            top: Site::top(),
+            models: Default::default(),
+            live: BTreeMap::new(),
+            lost: Vec::new(),
+            parked: Vec::new(),
+            now: 0,
+            last_id: 0,
+            trace: Vec::new(),
+        };
+        let steps = async {
+            let start = Instant::now();
+            for _ in 0..STEPS {
+                let step = timeout(4 * SECOND, program.step()).await;
+                step.expect("the step hangs");
+                program.now += STEP;
+                sleep_until(start + SECOND * program.now as u32).await;
+                program.check().await;
+            }
+        };
+        if let Err(panic) = AssertUnwindSafe(steps).catch_unwind().await {
+            println!("LOCKWRIGHT_SEED={seed}\n{}", program.trace.join("\n"));
+            resume_unwind(panic);
         }
-    };
-    if let Err(panic) = AssertUnwindSafe(steps).catch_unwind().await {
-        println!("LOCKWRIGHT_SEED={seed}\n{}", program.trace.join("\n"));
-        resume_unwind(panic);
-    }
-    program.last_id
+        program.last_id
+    })
 }
 
 struct Program {

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use client_support::virtual_time::in_virtual_time;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use lockwright::{CallPath, Client, Owner};
@@ -16,27 +17,29 @@ pub fn warnings() -> Vec<String> {
     lines
 }
 
-#[tokio::test(start_paused = true)]
-async fn siblings_take_turns_in_order_without_a_warning() -> Result {
-    let (_collecting, [client]) = (logs::collect(), clients().await);
-    let (lock, order) = (client.lock("a"), RefCell::new(Vec::new()));
-    for hold in [10 * MILLI, 2 * SECOND] {
-        let turn = async |n| {
-            let record = async |_| {
-                order.borrow_mut().push(n);
-                sleep(hold).await;
+#[test]
+fn siblings_take_turns_in_order_without_a_warning() -> Result {
+    in_virtual_time(async {
+        let (_collecting, [client]) = (logs::collect(), clients().await);
+        let (lock, order) = (client.lock("a"), RefCell::new(Vec::new()));
+        for hold in [10 * MILLI, 2 * SECOND] {
+            let turn = async |n| {
+                let record = async |_| {
+                    order.borrow_mut().push(n);
+                    sleep(hold).await;
+                };
+                sleep(n * MILLI).await;
+                lock.with(record).await
             };
-            sleep(n * MILLI).await;
-            lock.with(record).await
-        };
-        let all = || try_join_all((0..200).map(turn));
-        lock.with(|_| all()).await??;
-        assert!(order.take().is_sorted());
-        all().await?;
-        order.take();
-    }
-    assert_eq!(warnings(), [""; 0]);
-    Ok(())
+            let all = || try_join_all((0..200).map(turn));
+            lock.with(|_| all()).await??;
+            assert!(order.take().is_sorted());
+            all().await?;
+            order.take();
+        }
+        assert_eq!(warnings(), [""; 0]);
+        Ok(())
+    })
 }
 
 #[tokio::test(start_paused = true)]

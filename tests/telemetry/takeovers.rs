@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client_support::virtual_time::in_virtual_time;
 use futures_util::future::try_join_all;
 use lockwright::{Client, Lock};
 use support::logs;
@@ -19,37 +20,40 @@ async fn run(lock: Lock) -> Result {
     lock.call(async |_| Ok(())).await
 }
 
-#[tokio::test(start_paused = true)]
-async fn one_survivor_names_the_lock_and_the_crashed_client() -> Result {
-    let kinds: [fn(&Client) -> Lock; 4] = [
-        |client| client.lock("jobs"),
-        |client| client.fair_lock("jobs"),
-        |client| client.rw_lock("jobs").write(),
-        |client| client.semaphore("jobs", 1),
-    ];
-    for (lease, kind) in [1, 6, 30, 300].into_iter().flat_map(|it| kinds.map(|kind| (it, kind))) {
-        let _collecting = logs::collect();
-        let lease = lease * SECOND;
-        let crashed = connect("crash", "crashed", lease).await?;
-        let _guard = kind(&crashed).await?;
-        let mut waiters = Vec::new();
-        for _ in 0..3 {
-            waiters.push(tokio::spawn(run(kind(
-                &connect("crash", "survivor", lease).await?,
-            ))));
-        }
-        sleep(3 * lease).await;
-        crashed.faults()?.start_outage();
-        try_join_all(waiters).await?.into_iter().collect::<Result>()?;
+#[test]
+fn one_survivor_names_the_lock_and_the_crashed_client() -> Result {
+    in_virtual_time(async {
+        let kinds: [fn(&Client) -> Lock; 4] = [
+            |client| client.lock("jobs"),
+            |client| client.fair_lock("jobs"),
+            |client| client.rw_lock("jobs").write(),
+            |client| client.semaphore("jobs", 1),
+        ];
+        for (lease, kind) in [1, 6, 30, 300].into_iter().flat_map(|it| kinds.map(|kind| (it, kind)))
+        {
+            let _collecting = logs::collect();
+            let lease = lease * SECOND;
+            let crashed = connect("crash", "crashed", lease).await?;
+            let _guard = kind(&crashed).await?;
+            let mut waiters = Vec::new();
+            for _ in 0..3 {
+                waiters.push(tokio::spawn(run(kind(
+                    &connect("crash", "survivor", lease).await?,
+                ))));
+            }
+            sleep(3 * lease).await;
+            crashed.faults()?.start_outage();
+            try_join_all(waiters).await?.into_iter().collect::<Result>()?;
 
-        let lines = lines_with(MESSAGE);
-        assert!(
-            matches!(&lines[..], [it] if it.starts_with("WARN")
-                && it.contains(r#"lock="jobs" holder="crashed-"#)),
-            "{lease:?}: {lines:?}"
-        );
-    }
-    Ok(())
+            let lines = lines_with(MESSAGE);
+            assert!(
+                matches!(&lines[..], [it] if it.starts_with("WARN")
+                    && it.contains(r#"lock="jobs" holder="crashed-"#)),
+                "{lease:?}: {lines:?}"
+            );
+        }
+        Ok(())
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,24 +71,26 @@ async fn survivor_behind_the_waiters_of_the_crashed_client_reports_it() -> Resul
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn release_and_the_end_of_a_kept_hold_are_no_takeover() -> Result {
-    let _collecting = logs::collect();
-    let waiter = connect("healthy", "waiter", 30 * SECOND).await?;
-    for lease in [1, 2, 4, 6, 30] {
-        let holder = connect("healthy", "holder", lease * SECOND).await?;
-        for work in (1..16).map(|step| step * step * 170 * MILLI) {
-            let guard = holder.lock("jobs").await?;
-            let waiting = tokio::spawn(run(waiter.lock("jobs")));
-            sleep(work).await;
-            guard.unlock().await?;
-            waiting.await??;
+#[test]
+fn release_and_the_end_of_a_kept_hold_are_no_takeover() -> Result {
+    in_virtual_time(async {
+        let _collecting = logs::collect();
+        let waiter = connect("healthy", "waiter", 30 * SECOND).await?;
+        for lease in [1, 2, 4, 6, 30] {
+            let holder = connect("healthy", "holder", lease * SECOND).await?;
+            for work in (1..16).map(|step| step * step * 170 * MILLI) {
+                let guard = holder.lock("jobs").await?;
+                let waiting = tokio::spawn(run(waiter.lock("jobs")));
+                sleep(work).await;
+                guard.unlock().await?;
+                waiting.await??;
+            }
+            holder.lock("jobs").await?.keep_for(20 * SECOND).await?;
+            run(waiter.lock("jobs")).await?;
         }
-        holder.lock("jobs").await?.keep_for(20 * SECOND).await?;
-        run(waiter.lock("jobs")).await?;
-    }
-    assert_eq!(lines_with("WARN"), [""; 0]);
-    Ok(())
+        assert_eq!(lines_with("WARN"), [""; 0]);
+        Ok(())
+    })
 }
 
 #[cfg(feature = "prometheus")]

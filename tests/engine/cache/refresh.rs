@@ -7,6 +7,7 @@ use std::time::Duration;
 use client_support::caches::{
     Counter, cached, get, get_or, load_of, setup, start_refresh, timed, try_get,
 };
+use client_support::virtual_time::in_virtual_time;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockwright::{Cache, CallPath, Client, Owner};
@@ -80,31 +81,33 @@ async fn hung_refresh_is_the_only_one_until_it_is_cancelled() {
     assert_eq!(cached(&cache, "0"), Some(2));
 }
 
-#[tokio::test(start_paused = true)]
-async fn failures_and_panics_are_logged_and_retried_after_a_pause() {
-    type Load = futures_util::future::BoxFuture<'static, io::Result<u32>>;
-    let cases: [(fn() -> Load, _); 3] = [
-        (|| failure().boxed(), "returned an error"),
-        (|| async { panic!("in the future") }.boxed(), "panicked"),
-        (|| panic!("in the function"), "panicked"),
-    ];
-    for (load, cause) in cases {
-        let ((cache, ..), loads) = (aged(1).await, Counter::default());
-        let (cache, _logs) = (cache.max_age(2 * MINUTE), logs::collect());
-        for _ in 0..9000 {
-            assert_eq!(hit(&cache, "0", &loads, load), 1);
-            sleep(MILLI).await;
+#[test]
+fn failures_and_panics_are_logged_and_retried_after_a_pause() {
+    in_virtual_time(async {
+        type Load = futures_util::future::BoxFuture<'static, io::Result<u32>>;
+        let cases: [(fn() -> Load, _); 3] = [
+            (|| failure().boxed(), "returned an error"),
+            (|| async { panic!("in the future") }.boxed(), "panicked"),
+            (|| panic!("in the function"), "panicked"),
+        ];
+        for (load, cause) in cases {
+            let ((cache, ..), loads) = (aged(1).await, Counter::default());
+            let (cache, _logs) = (cache.max_age(2 * MINUTE), logs::collect());
+            for _ in 0..9000 {
+                assert_eq!(hit(&cache, "0", &loads, load), 1);
+                sleep(MILLI).await;
+            }
+            assert_eq!(loads.get(), 4, "after 0, 1, 3 and 7 s");
+            let mut warnings = logs::thread_lines();
+            warnings.retain(|line| line.contains("refresh failed"));
+            assert!(
+                warnings.len() == 1 && warnings[0].contains(cause),
+                "{warnings:?}"
+            );
+            sleep(MINUTE).await;
+            assert!(cache.get_with("0", failure).await.is_err());
         }
-        assert_eq!(loads.get(), 4, "after 0, 1, 3 and 7 s");
-        let mut warnings = logs::thread_lines();
-        warnings.retain(|line| line.contains("refresh failed"));
-        assert!(
-            warnings.len() == 1 && warnings[0].contains(cause),
-            "{warnings:?}"
-        );
-        sleep(MINUTE).await;
-        assert!(cache.get_with("0", failure).await.is_err());
-    }
+    })
 }
 
 #[cfg(feature = "prometheus")]

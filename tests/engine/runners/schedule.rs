@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::ensure;
+use client_support::virtual_time::in_virtual_time;
 use futures_util::FutureExt;
 use tokio::time::sleep;
 
@@ -189,27 +190,30 @@ async fn latest_time_follows_a_run_that_outlasts_an_omitted_time() -> Result {
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn calendar_that_fails_briefly_at_a_time_keeps_that_run() -> Result {
-    for failed_calls in 1..=6 {
-        let fleet = Fleet::new().await?;
-        let (client, failures) = (fleet.client().await?, Arc::new(AtomicU32::new(0)));
-        let next = {
-            let failures = failures.clone();
-            move |after| {
-                let fails = failures.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1)).is_ok();
-                moved_by(Duration::ZERO)(after).filter(|_| !fails)
-            }
-        };
-        let job = fleet.observe(&client, short_job);
-        let _runner = client.lock("job").spawn_at(next, move |_, time| job(time))?;
-        fleet.until(1, 149.9).await;
-        failures.store(failed_calls, SeqCst);
-        fleet.until(3, 10.0).await;
-        assert_eq!(fleet.attempted(), [1, 2, 3], "{failed_calls} failed calls");
-        client.close().await;
-    }
-    Ok(())
+#[test]
+fn calendar_that_fails_briefly_at_a_time_keeps_that_run() -> Result {
+    in_virtual_time(async {
+        for failed_calls in 1..=6 {
+            let fleet = Fleet::new().await?;
+            let (client, failures) = (fleet.client().await?, Arc::new(AtomicU32::new(0)));
+            let next = {
+                let failures = failures.clone();
+                move |after| {
+                    let fails =
+                        failures.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1)).is_ok();
+                    moved_by(Duration::ZERO)(after).filter(|_| !fails)
+                }
+            };
+            let job = fleet.observe(&client, short_job);
+            let _runner = client.lock("job").spawn_at(next, move |_, time| job(time))?;
+            fleet.until(1, 149.9).await;
+            failures.store(failed_calls, SeqCst);
+            fleet.until(3, 10.0).await;
+            assert_eq!(fleet.attempted(), [1, 2, 3], "{failed_calls} failed calls");
+            client.close().await;
+        }
+        Ok(())
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,14 +265,16 @@ async fn healthy_host_follows_a_sick_one() -> Result {
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn job_that_outlasts_its_period_skips_to_the_latest_time() -> Result {
-    let fleet = Fleet::new().await?;
-    let _hosts = fleet.hosts(3, |_| sleep(PERIOD.mul_f64(2.3)).map(Ok)).await?;
-    fleet.until(8, 1.0).await;
-    assert_eq!(fleet.attempted(), [1, 3, 5, 7]);
-    assert_eq!(fleet.succeeded(), [1, 3, 5]);
-    Ok(())
+#[test]
+fn job_that_outlasts_its_period_skips_to_the_latest_time() -> Result {
+    in_virtual_time(async {
+        let fleet = Fleet::new().await?;
+        let _hosts = fleet.hosts(3, |_| sleep(PERIOD.mul_f64(2.3)).map(Ok)).await?;
+        fleet.until(8, 1.0).await;
+        assert_eq!(fleet.attempted(), [1, 3, 5, 7]);
+        assert_eq!(fleet.succeeded(), [1, 3, 5]);
+        Ok(())
+    })
 }
 
 #[tokio::test(start_paused = true)]
