@@ -118,6 +118,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Returns whether the client's receipt for the lock is that of this ticket's [`Operation::Finish`].
+    /// It must also answer while the server waits for its holders.
     async fn has_receipt(&self, _request: &Request) -> Result<bool> {
         Ok(false)
     }

@@ -213,6 +213,13 @@ fn reclaim_confirms_a_write_whose_receipt_is_lost() {
     check_programs(seed..seed + 1, generate_losses);
 }
 
+/// The reply to a `Finish` is lost, and two recovery waits in a row outlast the lease.
+#[test]
+fn receipt_confirms_a_write_at_a_closed_gate() {
+    let seed = 17_000_774_645_981;
+    check_programs(seed..seed + 1, generate_losses);
+}
+
 #[test]
 fn lender_reclaims_beside_its_borrowers_loan() {
     check_programs(903_107..903_108, generate_losses);

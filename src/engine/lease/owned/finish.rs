@@ -7,7 +7,8 @@
 //!    slot migrates. After a loss of data, a reclaim counts too, because the reclaim of the next holder
 //!    removes the hold again.
 //! 2. **The receipt**, which `Finish` leaves in place of the hold. It is read second, because the
-//!    request can still be on its way.
+//!    request can still be on its way. It is also read during a recovery wait, but its absence proves
+//!    nothing then.
 //!
 //! If the backend has neither, the hold is lost. The ticket stays held until the outcome is known, so
 //! its lease bounds the wait, and any renewal of the watchdog extends that.
@@ -73,10 +74,15 @@ impl OwnedTicket {
         let request = &self.ticket.request;
         let lock = &*request.lock;
         let renewal = self.renew(None).await;
-        if self.ticket.has_outlasted_work() || renewal?.is_some() {
+        if self.ticket.has_outlasted_work() || matches!(renewal, Ok(Some(_))) {
             tracing::debug!(lock, "a renewal confirms a hold whose release has failed");
             return Ok(true);
         }
+        // A server that waits for its holders cannot yet rule out the hold, but may have the receipt.
+        let inconclusive = match renewal {
+            Err(error) if !error.is_recovering() => return Err(error),
+            renewal => renewal.err(),
+        };
         let has_receipt = match self.session.backend.has_receipt(request).await {
             // An ACL that denies the key has also kept the receipt from being written.
             Err(BackendError::Permanent(_)) => false,
@@ -84,8 +90,9 @@ impl OwnedTicket {
         };
         if has_receipt {
             tracing::debug!(lock, "a receipt confirms a hold whose release has no reply");
+            return Ok(true);
         }
-        Ok(has_receipt)
+        inconclusive.map_or(Ok(false), Err)
     }
 
     fn end_as_forgotten(&self) -> Lost {
