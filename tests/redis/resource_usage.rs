@@ -100,7 +100,18 @@ async fn ten_thousand_waiters_stay_ordered_and_poll_rarely() -> Result {
         "{calls} calls in {seconds} s"
     );
     guard.unlock().await?;
-    count_reaches("the jobs", 2_000, async || order.lock().unwrap().len()).await;
+    // If a stall gets the client evicted, no job runs until its waiters have joined again. That takes
+    // seconds of CPU time, so it counts as progress, but only twice.
+    count_reaches(
+        "the jobs, and the entries written",
+        (2_000, 0),
+        async || {
+            sleep(SECOND / 10).await;
+            let entries = server.command_calls(&["rpush", "linsert"]).min(30_000);
+            (order.lock().unwrap().len(), entries)
+        },
+    )
+    .await;
     // An unresponsive client is evicted, and its waiters then join again in any order.
     let was_evicted = server.command_calls(&["rpush"]) > 10_000;
     let (stall, order) = (*stall.borrow(), order.lock().unwrap().clone());
