@@ -23,6 +23,10 @@ tokio::task_local! {
 /// entering and leaving send no request. On etcd and ZooKeeper, every re-entry is limited to one
 /// client.
 ///
+/// After Redis may have lost data, an owner re-enters from another client only once the holder has
+/// confirmed its lock, which it does during the recovery wait. If resharding moves the lock to a node
+/// that is younger than the hold, that takes until the holder's next renewal.
+///
 /// # Examples
 ///
 /// ```

@@ -9,7 +9,7 @@ use crate::error::ConnectError;
 #[derive(Clone)]
 pub struct BackendOptions {
     pub namespace: String,
-    /// `<client name>-<16 random hex digits>`, the prefix of every ticket.
+    /// `<client name>-<16 hex digits>`, the prefix of every ticket.
     pub client_id: String,
     pub lease: Duration,
     /// The builder's password provider, or else the URL's password.

@@ -208,7 +208,9 @@ fn new_client_id(name: &str) -> Result<String, ConnectError> {
     }
     // Use OS randomness: an application that seeds `fastrand` would otherwise get duplicate IDs.
     let (random, _) = Uuid::new_v4().as_u64_pair();
-    Ok(format!("{name}-{random:016x}"))
+    // The UUID's version digit 4 would tell the lock script that this client knows no epochs.
+    const RECLAIMS_HOLDS: u64 = 0x8000;
+    Ok(format!("{name}-{:016x}", random | RECLAIMS_HOLDS))
 }
 
 fn default_client_name() -> String {
@@ -222,4 +224,16 @@ fn default_client_name() -> String {
 fn is_identifier(text: &str, punctuation: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
     (1..=MAX_IDENTIFIER_LEN).contains(&text.len()) && text.chars().all(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::new_client_id;
+
+    /// The lock script trusts the holds of an ID with a 4 there.
+    #[test]
+    fn client_id_differs_from_those_of_the_first_release() {
+        let id = new_client_id("name").unwrap();
+        assert_eq!(id.chars().nth_back(3), Some('c'));
+    }
 }

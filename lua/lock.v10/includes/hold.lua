@@ -69,12 +69,24 @@ local function if_live(lock, hold)
   return hold and hold.permits ~= '0' and hold.expires_at > lock.now_ms and hold
 end
 
+-- Returns whether an owner's exclusive hold is older than the epoch, and has no sign of life. A snapshot
+-- may have brought it back, so its owner must not re-enter it. `write_hold` confirms it with a leading
+-- zero on `since`. Version 0.1.13 never does, so its holds are trusted: their client IDs have the digit 4
+-- in the fourth place from the end. A clock that has stepped back before the epoch tells nothing.
+local function is_unconfirmed(lock, hold)
+  return hold.owner ~= '' and hold.permits == ALL_PERMITS and hold.since < epoch:sub(4, 16)
+    and not hold.since:find('^0') and not hold.ticket:find('4%x%x%x:') and lock.now_us >= epoch:sub(4, 19) + 0
+end
+
 -- Stores a hold or liveness lease that ends `lease` ms from now, together with the lock's token.
 -- Every operation writes its holds here. `previous` is the ticket's existing hold, if a delayed
 -- call must not shorten it.
 local function write_hold(lock, token, hold, lease, previous)
   hold.expires_at = math.max(lock.now_ms + lease, previous and previous.expires_at or 0)
   hold.since = previous and previous.since or hold.since or format_int(lock.now_ms)
+  if is_unconfirmed(lock, hold) then
+    hold.since = '0' .. hold.since
+  end
   local share = hold.limit == ALL_PERMITS and hold.permits or hold.permits .. '/' .. hold.limit
   local value = format_int(hold.expires_at) .. ' ' .. share .. ' ' .. hold.since .. ' ' .. hold.owner
   redis.call('HSET', lock.key, 'token', token, hold.ticket, value)

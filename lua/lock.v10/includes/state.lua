@@ -107,6 +107,9 @@ local function scan_hash(lock)
       state.size_expires_at = hold.expires_at
       state.resized = hold.owner ~= hold.limit and { limit = hold.limit, size = hold.owner }
     else
+      if is_unconfirmed(lock, hold) then
+        hold.owner, state.has_unconfirmed_hold = '', true
+      end
       remember(state, hold)
     end
   end

@@ -17,7 +17,8 @@
     rejoined <position>   the same, if the entry was missing (`rejoin` and `rejoin_wait`). At
                           position 0, this call may have handed the lock to the caller
     busy                  (`try` and `enter`)
-    deadlock              the owner holds permits and would have to wait for more
+    deadlock              the owner holds permits and would have to wait for more, and no
+                          hold is unconfirmed (see includes/hold.lua)
     limit <limit>         the holders of this semaphore use a different permit limit
     size <permits>        the semaphore has been resized below the requested permits
     full <holders>        the request fits, but the lock has MAX_HOLDERS holds
@@ -122,13 +123,14 @@ local function acquire(lock, request)
     return 'rejoined 0'
   end
 
-  local is_reentry = state.permits_by_owner[owner_of(request)] ~= nil
+  local fits = can_grant(state, request)
+  -- An unconfirmed hold may be the caller's own, or have ended, so it shows no deadlock.
+  local is_reentry = state.permits_by_owner[owner_of(request)] ~= nil and (fits or not state.has_unconfirmed_hold)
   if request.operation == 'enter' and not is_reentry then
     return 'busy'
   end
   -- The fairness rule: only a re-entering owner bypasses waiters, or it would wait for itself.
   local is_next = is_reentry or not head
-  local fits = can_grant(state, request)
   if state.holds[request.ticket] or (is_next and fits) then
     return grant_to_caller(lock, request, head)
   elseif is_reentry then

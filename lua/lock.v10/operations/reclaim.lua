@@ -14,7 +14,7 @@
 
   A restored hold has a leading zero on its `since`. Unlike a hold that has survived, it says nothing
   about how recent the server's data is. An owner's exclusive hold gets that zero even if it has survived,
-  to show that its holder is alive.
+  to show that its holder is alive. See `is_unconfirmed`.
 ]]
 
 local reclaim

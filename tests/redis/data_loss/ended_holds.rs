@@ -1,14 +1,14 @@
 //! Holds that must not be reclaimed. Each test also has one that must, to show that reclaims ran.
 
-use lockwright::{Client, Guard, LockError};
+use lockwright::{Client, Guard, LockError, Owner};
 use support::proxy::Proxy;
 use support::server::Server;
 use support::snapshot::Snapshot;
 use support::time::with_timeout;
 
 use super::deployment::wait_for_gate;
-use crate::Result;
 use crate::harness::{command, connect};
+use crate::{Result, SECOND};
 
 async fn force_release(operator: &Client, name: &str) -> Result {
     Ok(operator.force_release(&operator.inspect(name).await?[0]).await?)
@@ -77,4 +77,48 @@ async fn forced_hold_stays_released_if_its_holder_hears_of_the_restart_first() -
     assert_lost_and_free(exclusive, &operator).await?;
     assert_lost_and_free(read, &operator).await?;
     Ok(unsaved.unlock().await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn owner_reenters_only_the_live_holds_of_a_snapshot() -> Result {
+    let mut server = Server::start();
+    let (first, second) = tokio::join!(connect(server.url()), connect(server.url()));
+    let owner = Owner::new();
+    let ended = owner.scope(first.lock("a").lock()).await?;
+    let live = owner.scope(first.lock("b").lock()).await?;
+    let snapshot = Snapshot::take(&server);
+    ended.unlock().await?;
+    let successor = second.lock("a").await?;
+    let successors_token = successor.token();
+    successor.unlock().await?;
+
+    snapshot.restart(&mut server);
+    let next = with_timeout("the lock", owner.scope(second.lock("a").lock())).await?;
+    assert!(next.token() > successors_token);
+    let reentry = with_timeout("the re-entry", owner.scope(second.lock("b").lock())).await?;
+    assert_eq!(reentry.token(), live.token());
+    Ok(live.unlock().await?)
+}
+
+/// The write first looks as if its slot had migrated to a younger node. It then returns as from a snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn unconfirmed_write_does_not_cost_its_owner_a_second_hold() -> Result {
+    let server = Server::start();
+    let (client, owner) = (connect(server.url()).await, Owner::new());
+    let (lock, mut admin) = (client.rw_lock("a"), server.connection());
+    let mut guard = owner.scope(lock.write().lock()).await?;
+    let mut fields = admin.ok(&["HKEYS", "lockwright:{a}"]).strings();
+    fields.retain(|it| it != "token");
+    let value = admin.ok(&["HGET", "lockwright:{a}", &fields[0]]).text();
+    let mut words = Vec::from_iter(value.splitn(4, ' '));
+    words[2] = "1600000000000";
+    let older_than_the_epoch = ["HSET", "lockwright:{a}", &fields[0], &words.join(" ")];
+
+    admin.ok(&older_than_the_epoch);
+    guard.downgrade().await?;
+    admin.ok(&older_than_the_epoch);
+    owner.scope(lock.read().lock()).await?.keep_for(60 * SECOND).await?;
+    Ok(guard.unlock().await?)
 }

@@ -256,6 +256,13 @@ fn grant_does_not_count_on_the_confirmation_of_another_server() {
     check_programs(777_692..777_693, generate_promotions);
 }
 
+/// An owner releases its lock on the old primary, and the new one still has that hold.
+#[test]
+fn owner_does_not_reenter_a_hold_that_has_ended_on_the_old_primary() {
+    let seed = 17_000_774_646_592;
+    check_programs(seed..seed + 1, generate_promotions);
+}
+
 /// A sample of at least the default size has to reach each of the `branches`.
 fn check_branches(programs: u64, generate: fn(u64) -> Program, branches: &[&'static str]) {
     let (seeds, coverage) = (seeds(programs), Coverage::of(branches));

@@ -24,6 +24,7 @@ use crate::engine::session::renewal::{extend, renew_one};
 use crate::engine::session::retry::RETRY_DELAY;
 use crate::engine::session::ticket::{PinnedTicket, Ticket};
 use crate::error::{LockError, LossReason};
+use crate::protocol::timing::RECHECK_INTERVAL;
 use crate::protocol::{
     BackendError, Grant, Kind, MAX_LEASE, Operation, Reply, Request, TicketTags,
 };
@@ -131,6 +132,25 @@ impl OwnedTicket {
         original: &PinnedTicket,
         kind: Kind,
     ) -> Result<Self, LockError> {
+        // After a loss of data, Redis can refuse the re-entry until the original has been renewed, or
+        // until a waiter has had an ended hold revoked. Redlock refuses for lack of servers.
+        for patience in [Duration::ZERO, 2 * RECHECK_INTERVAL] {
+            match Self::reenter(session, original, kind, Instant::now() + patience).await? {
+                Some(duplicate) => return Ok(duplicate),
+                None if session.capabilities().acquires_in_steps => break,
+                None => {}
+            }
+        }
+        Err(LockError::Lost)
+    }
+
+    /// Returns `None` if the backend has refused the re-entry, although it has renewed `original`.
+    async fn reenter(
+        session: &Arc<Session>,
+        original: &PinnedTicket,
+        kind: Kind,
+        deadline: Instant,
+    ) -> Result<Option<Self>, LockError> {
         let request = &original.request;
         let owner = Some(request.owner_or_ticket().into());
         let ticket = session.register(
@@ -143,7 +163,7 @@ impl OwnedTicket {
         );
         let mut duplicate = Self::new(session.clone(), ticket);
         while original.is_held() {
-            match duplicate.acquire(&Wait::new(&Waiters::default(), Instant::now())).await {
+            match duplicate.acquire(&Wait::new(&Waiters::default(), deadline)).await {
                 Ok(token) => {
                     let current_token = original.last_token();
                     if token.is_some_and(|token| token < current_token) {
@@ -152,7 +172,7 @@ impl OwnedTicket {
                     // A free lock is granted too, so check that there was a hold to re-enter.
                     let renewed =
                         session.with_retry(|_| renew_one(session, original, None)).await?;
-                    return token.and(renewed).map(|_| duplicate).ok_or(LockError::Lost);
+                    return renewed.map(|_| token.map(|_| duplicate)).ok_or(LockError::Lost);
                 }
                 Err(error @ (LockError::Deadlock | LockError::Refused(_))) => return Err(error),
                 Err(_) => sleep(RETRY_DELAY).await,
