@@ -2,12 +2,14 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use support::frames::Frames;
 use support::proxy::Proxy;
 use support::server::{Server, free_port};
-use support::time::{eventually, with_timeout};
+use support::time::{TEST_TIMEOUT, eventually, with_timeout};
+use tokio::task::spawn_blocking;
 
 use super::access_control::restricted_url;
 use super::harness::{TestClient, assert_lock_lifecycle, permanent_error, request};
@@ -109,6 +111,11 @@ async fn burst_of_messages_arrives_whole_and_in_order() {
     let server = Server::start();
     let mut client = TestClient::open(&server.url(), "a");
     client.wait_for_connection().await;
+    // On a slow machine, a health check would time out behind the burst. A paused clock stands still
+    // while a blocking task runs, and this one ends once the messages stop.
+    tokio::time::pause();
+    let (progress, reports) = mpsc::channel();
+    spawn_blocking(move || while reports.recv_timeout(TEST_TIMEOUT).is_ok() {});
     let publish =
         "for n = 1, ARGV[1] do redis.call('PUBLISH', 'lw:wake:a', 'gone a:' .. n .. ' lw:{x}') end";
     server.connection().ok(&["EVAL", publish, "0", &MESSAGES.to_string()]);
@@ -118,6 +125,7 @@ async fn burst_of_messages_arrives_whole_and_in_order() {
             matches!(&event, Some(Event::Revoked { ticket }) if **ticket == format!("a:{number}")),
             "message {number}: {event:?}"
         );
+        let _ = progress.send(());
     }
 }
 
