@@ -2,9 +2,11 @@
 //!
 //! Each rule is a function of the scripts, so that [`mutations`] can show that it notices a bug.
 
+mod holds;
 mod mutations;
 mod pinning;
 mod reclaim;
+mod reentry;
 mod wait;
 
 use simulation::server::Server;

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use simulation::mutate;
 
-use super::{Scripts, Site, pinning, reclaim, wait};
+use super::{Scripts, Site, pinning, reclaim, reentry, wait};
 
 macro_rules! mutations {
     ($($name:ident: $script:ident, $original:literal => $replacement:literal, $rule:path;)*) => {$(
@@ -60,15 +60,15 @@ mutations! {
     reclaim_leaves_no_sign_of_life: lock, "own.since = '0' .. own.since" => "",
         reclaim::lender_in_a_snapshot_survives_a_borrower_with_a_higher_token;
     owner_reenters_an_unconfirmed_hold: lock, "hold.since < epoch:sub(4, 16)" => "false",
-        reclaim::owner_waits_for_its_ended_hold;
+        reentry::owner_waits_for_its_ended_hold;
     unconfirmed_hold_causes_a_deadlock: lock, " and (fits or not state.has_unconfirmed_hold)" => "",
-        reclaim::owner_waits_for_its_ended_hold;
+        reentry::owner_waits_for_its_ended_hold;
     write_confirms_no_hold: lock, "hold.since = '0' .. hold.since" => "",
-        reclaim::owner_reenters_a_hold_that_its_client_has_confirmed;
+        reentry::owner_reenters_a_hold_that_its_client_has_confirmed;
     client_without_epochs_has_to_confirm: lock, " and not hold.ticket:find('4%x%x%x:')" => "",
-        reclaim::owner_reenters_the_hold_of_a_client_without_epochs;
+        reentry::owner_reenters_the_hold_of_a_client_without_epochs;
     hold_is_unconfirmed_after_a_clock_step: lock, " and lock.now_us >= epoch:sub(4, 19) + 0" => "",
-        reclaim::owner_reenters_after_the_clock_has_stepped_back;
+        reentry::owner_reenters_after_the_clock_has_stepped_back;
     reclaim_removes_the_lender_of_a_last_token: lock, "(is_outdated or hold.owner ~= '')" => "true",
         reclaim::lender_survives_a_loan_with_the_last_token_of_its_range;
     reclaim_leaves_the_summary: lock, "redis.call('HDEL', lock.key, SUMMARY_FIELD)\n      remove_pre" => "remove_pre",

@@ -2,8 +2,9 @@
 
 use simulation::database::{Keys, Message};
 
+use super::holds::Hold;
 use super::{EPOCH_KEY, EXCLUSIVE, PERMIT, READ, Site, tests};
-use crate::{LOCK_KEY, MILLI, Micros, QUEUE_KEY};
+use crate::{LOCK_KEY, MILLI, QUEUE_KEY};
 
 tests! {
     holder_keeps_its_token_through_an_empty_restart,
@@ -11,11 +12,6 @@ tests! {
     former_owner_in_the_holders_client_cannot_reenter,
     former_lender_cannot_reenter,
     former_writer_cannot_reenter_beside_readers,
-    owner_waits_for_its_ended_hold,
-    former_borrower_cannot_reenter_beside_its_lender,
-    owner_reenters_a_hold_that_its_client_has_confirmed,
-    owner_reenters_the_hold_of_a_client_without_epochs,
-    owner_reenters_after_the_clock_has_stepped_back,
     permits_are_restored_to_a_semaphore_full_of_stale_holds,
     forced_holder_stays_out,
     forced_permit_stays_out_of_a_full_semaphore,
@@ -32,66 +28,6 @@ tests! {
     flush_stops_every_grant,
     closed_epoch_grants_no_permit_beside_a_restored_one,
     second_flush_stops_a_reclaim,
-}
-
-/// What a holder knows.
-struct Hold {
-    ticket: String,
-    terms: String,
-    token: i64,
-    since: Micros,
-}
-
-impl Site {
-    fn hold(&mut self, ticket: &str, terms: &str) -> Hold {
-        let reply = self.call(["try", ticket, terms, "0"]);
-        let token = reply.strip_prefix("granted ").and_then(|it| it.split(' ').next());
-        Hold {
-            ticket: ticket.to_owned(),
-            terms: terms.to_owned(),
-            token: token.expect(&reply).parse().unwrap(),
-            since: self.server.db.now_us,
-        }
-    }
-
-    fn release(&mut self, hold: &Hold) {
-        assert_eq!(self.request("release", &hold.ticket, &hold.terms), "done");
-    }
-
-    fn snapshot(&self) -> Keys {
-        self.server.db.keys.clone()
-    }
-
-    fn restart(&mut self, keys: Keys) {
-        self.server.db.keys = keys;
-        self.server.db.keys.remove(EPOCH_KEY);
-        self.sleep(100);
-        self.argument = format!("-c {} {EPOCH_KEY}", self.begin("full").began);
-    }
-
-    fn open(&mut self) {
-        self.sleep(4000);
-        self.argument = format!("-- {} {EPOCH_KEY}", self.begin("").began);
-    }
-
-    /// Returns the first word of the reply.
-    fn reclaim(&mut self, hold: &Hold) -> String {
-        let claim = format!(
-            "{} {}",
-            hold.token,
-            (self.server.db.now_us - hold.since) / MILLI
-        );
-        let reply = self.call(["reclaim", &hold.ticket, &hold.terms, &claim]);
-        reply.split(' ').next().unwrap().to_owned()
-    }
-
-    fn holders(&self) -> Vec<&str> {
-        let fields = self.server.db.keys.get(LOCK_KEY).into_iter().flat_map(|it| &it.fields);
-        let mut tickets = Vec::from_iter(fields.map(|(name, _)| name.as_str()));
-        tickets.retain(|it| !["token", "readers:0"].contains(it));
-        tickets.sort_unstable();
-        tickets
-    }
 }
 
 pub fn holder_keeps_its_token_through_an_empty_restart(mut site: Site) {
@@ -189,89 +125,6 @@ pub fn former_writer_cannot_reenter_beside_readers(mut site: Site) {
         );
         readers.iter().for_each(|reader| site.release(reader));
     }
-}
-
-/// Nobody holds the lock at the loss, so no reclaim shows that the snapshot is old.
-pub fn owner_waits_for_its_ended_hold(mut site: Site) {
-    let [write, read] = [EXCLUSIVE, READ].map(|terms| format!("{terms}owner"));
-    site.server.db.subscriptions.insert("wake:c".to_owned());
-    for terms in [vec![&write], vec![&read, &write]] {
-        let tickets = ["a:1", "a:2"].into_iter().zip(terms);
-        let ended = Vec::from_iter(tickets.map(|(ticket, terms)| site.hold(ticket, terms)));
-        let snapshot = site.snapshot();
-        ended.iter().for_each(|hold| site.release(hold));
-        let successor = site.hold("b:1", EXCLUSIVE);
-        site.release(&successor);
-        site.restart(snapshot);
-        site.open();
-        assert_eq!(site.request("enter", "c:1", &write), "busy");
-        assert_eq!(site.request("try", "c:2", &read), "busy");
-        assert_eq!(site.request("acquire", "c:3", &write), "queued");
-        ended.iter().rev().for_each(|hold| site.release(hold));
-        let next = site.hold("c:3", &write);
-        assert!(next.token > successor.token);
-        site.release(&next);
-    }
-}
-
-pub fn former_borrower_cannot_reenter_beside_its_lender(mut site: Site) {
-    let borrowed = format!("{EXCLUSIVE}borrower");
-    let lender = site.hold("a:1", EXCLUSIVE);
-    let duplicate = format!("{EXCLUSIVE}a:1");
-    let loan = site.hold("a:2", &duplicate);
-    assert_eq!(site.request("assign", "a:2", &borrowed), "granted");
-    let ended = [loan, site.hold("b:1", &borrowed)];
-    let snapshot = site.snapshot();
-    ended.iter().for_each(|hold| site.release(hold));
-    site.restart(snapshot);
-    assert_eq!(site.reclaim(&lender), "granted");
-    site.open();
-    assert_eq!(site.request("try", "b:2", &borrowed), "busy");
-    // The lender can lend again.
-    assert_eq!(site.hold("a:3", &duplicate).token, lender.token);
-    assert_eq!(site.request("assign", "a:3", &borrowed), "granted");
-    assert_eq!(site.hold("b:3", &borrowed).token, lender.token);
-}
-
-/// A grant that no task had used is requested again, and a resumed hold gets its owner by `assign`.
-pub fn owner_reenters_a_hold_that_its_client_has_confirmed(mut site: Site) {
-    let owned = format!("{EXCLUSIVE}owner");
-    for (terms, operation) in [
-        (&*owned, "reclaim"),
-        (&owned, "renew"),
-        (&owned, "acquire"),
-        (EXCLUSIVE, "assign"),
-    ] {
-        let hold = site.hold("a:1", terms);
-        site.restart(site.snapshot());
-        site.open();
-        let reply = match operation {
-            "reclaim" => site.reclaim(&hold),
-            _ => site.request(operation, "a:1", &owned),
-        };
-        assert_eq!(reply, "granted", "{operation}");
-        let reentry = site.hold("b:1", &owned);
-        assert_eq!(reentry.token, hold.token, "{operation}");
-        [hold, reentry].iter().for_each(|hold| site.release(hold));
-    }
-}
-
-/// In a rolling upgrade, the first new client begins an epoch while such a holder waits for its callee.
-pub fn owner_reenters_the_hold_of_a_client_without_epochs(mut site: Site) {
-    let owned = format!("{EXCLUSIVE}owner");
-    let hold = site.hold("old-0123456789ab4def:1", &owned);
-    site.restart(site.snapshot());
-    site.open();
-    assert_eq!(site.hold("b:1", &owned).token, hold.token);
-}
-
-pub fn owner_reenters_after_the_clock_has_stepped_back(mut site: Site) {
-    let owned = format!("{EXCLUSIVE}owner");
-    site.restart(Keys::new());
-    site.open();
-    site.sleep(-60_000);
-    let hold = site.hold("a:1", &owned);
-    assert_eq!(site.hold("b:1", &owned).token, hold.token);
 }
 
 pub fn lender_is_restored_beside_a_borrower_with_a_higher_token(mut site: Site) {
