@@ -255,7 +255,8 @@ impl Guard {
     /// # Errors
     ///
     /// * [`LockError::Lost`] if the lock was already lost, or the reply takes longer than `time`. Also
-    ///   if another guard shares the hold, and too few Redlock servers grant a second one to keep.
+    ///   if another guard shares the hold, and the backend refuses a second one to keep. That can happen
+    ///   on Redlock while a server is away, and on Redis for a lease after a loss of data.
     /// * [`LockError::Unavailable`] if the backend could not be reached for that second hold. This guard
     ///   is released.
     /// * [`LockError::Refused`] if `time` is above 24 hours. The lock is kept for 24 hours.

@@ -122,3 +122,24 @@ async fn unconfirmed_write_does_not_cost_its_owner_a_second_hold() -> Result {
     owner.scope(lock.read().lock()).await?.keep_for(60 * SECOND).await?;
     Ok(guard.unlock().await?)
 }
+
+/// The write belongs to no client, so nobody confirms or revokes it. Only the re-entry may be retried,
+/// because `keep_for` follows work that has finished.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis"]
+async fn refused_second_hold_leaves_the_first_intact() -> Result {
+    let server = Server::start();
+    let lock = connect(server.url()).await.rw_lock("a").read();
+    let unconfirmed_write = "9000000000000 1000000000 1600000000000 former";
+    let work = lock.call(async |_| {
+        server
+            .connection()
+            .ok(&["HSET", "lockwright:{a}", "former/kept:1", unconfirmed_write]);
+        let loan = with_timeout("the loan", Owner::new().scope(lock.lock())).await;
+        assert!(matches!(loan, Err(LockError::Unavailable(_))), "{loan:?}");
+        let kept = with_timeout("the refusal", lock.lock().await?.keep_for(60 * SECOND)).await;
+        assert_eq!(kept, Err(LockError::Lost));
+        Ok::<_, LockError>(())
+    });
+    Ok(work.await?)
+}

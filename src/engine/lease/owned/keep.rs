@@ -133,7 +133,8 @@ impl OwnedTicket {
         kind: Kind,
     ) -> Result<Self, LockError> {
         // After a loss of data, Redis can refuse the re-entry until the original has been renewed, or
-        // until a waiter has had an ended hold revoked. Redlock refuses for lack of servers.
+        // until a waiter has had an ended hold revoked. On Redlock, a server that lacks the original can
+        // refuse while another is away.
         for patience in [Duration::ZERO, 2 * RECHECK_INTERVAL] {
             match Self::reenter(session, original, kind, Instant::now() + patience).await? {
                 Some(duplicate) => return Ok(duplicate),

@@ -164,7 +164,7 @@ impl Holder {
             Mode::Read => Kind::Read,
             Mode::Write => Kind::Write,
         };
-        let hold = self.duplicate(kind).await?;
+        let hold = self.duplicate_retryably(kind).await?;
         hold.assign(owner.encoded()).await?;
         Ok(hold)
     }

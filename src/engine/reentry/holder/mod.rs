@@ -28,7 +28,7 @@ use crate::engine::local::claim::Claim;
 use crate::engine::session::Session;
 use crate::engine::session::deadlines::{Deadline, Expiring};
 use crate::engine::session::ticket::{PinnedTicket, Ticket};
-use crate::error::{LockError, LossReason};
+use crate::error::{LockError, LossReason, quote};
 use crate::owner::Owner;
 use crate::protocol::{Feature, Kind};
 use crate::sync::MutexExt;
@@ -221,6 +221,18 @@ impl Holder {
                 }
             }
         })
+    }
+
+    /// Like [`duplicate`](Self::duplicate), but a refusal beside an intact hold is `Unavailable`.
+    /// `keep_for` must not use this, because a retry would repeat work that has finished.
+    async fn duplicate_retryably(&self, kind: Kind) -> Result<OwnedTicket, LockError> {
+        match self.duplicate(kind).await {
+            Err(LockError::Lost) if self.is_held() => Err(LockError::Unavailable(format!(
+                "it has not granted a second hold on lock {}, whose first hold is intact",
+                quote(&self.name)
+            ))),
+            result => result,
+        }
     }
 
     pub fn kept_copy(&self) -> Option<Arc<KeptCopy>> {

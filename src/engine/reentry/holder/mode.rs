@@ -9,7 +9,7 @@ use super::Holder;
 use crate::engine::local::claim::Claim;
 use crate::engine::reentry::record::{GuardId, Record};
 use crate::engine::session::tasks::TaskOutput;
-use crate::error::{LockError, quote};
+use crate::error::LockError;
 use crate::protocol::{Feature, Kind};
 
 impl Holder {
@@ -32,11 +32,10 @@ impl Holder {
         if !self.supports(Feature::RemoteReentry) || !self.inspect(Record::is_held_too_strongly) {
             return Ok(());
         }
-        let read = match self.duplicate(Kind::Read).await {
+        let read = match self.duplicate_retryably(Kind::Read).await {
             Ok(read) => Claim::dedicated(read),
             // The last reader has left in the meantime.
             Err(_) if self.inspect(Record::is_ended) => return Ok(()),
-            Err(LockError::Lost) if self.is_held() => return Err(not_granted(&self.name)),
             Err(error) => return Err(error),
         };
         let surplus = self.update(|state| {
@@ -52,13 +51,4 @@ impl Holder {
         }
         Ok(())
     }
-}
-
-/// Returns the error for a second hold that was refused, although the first is intact. On Redlock, a
-/// server that lacks the first can refuse while another is away.
-fn not_granted(name: &str) -> LockError {
-    LockError::Unavailable(format!(
-        "too few servers have granted a second hold on lock {}, whose first hold is intact",
-        quote(name)
-    ))
 }
