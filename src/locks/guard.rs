@@ -256,7 +256,7 @@ impl Guard {
     ///
     /// * [`LockError::Lost`] if the lock was already lost, or the reply takes longer than `time`. Also
     ///   if another guard shares the hold, and the backend refuses a second one to keep. That can happen
-    ///   on Redlock while a server is away, and on Redis for a lease after a loss of data.
+    ///   on Redlock while a server is away, and on Redis while a snapshot has brought back an ended write.
     /// * [`LockError::Unavailable`] if the backend could not be reached for that second hold. This guard
     ///   is released.
     /// * [`LockError::Refused`] if `time` is above 24 hours. The lock is kept for 24 hours.
@@ -315,9 +315,9 @@ impl Guard {
     /// * [`LockError::Refused`] if the guard is not from an [`RwLock`](crate::RwLock), and on etcd
     ///   and ZooKeeper. The guard is unchanged.
     /// * [`LockError::Lost`] if the write lock was lost.
-    /// * [`LockError::Unavailable`] if the backend could not be reached, or too few Redlock servers
-    ///   granted the read lock. The guard is a read guard from then on, but other clients may be unable
-    ///   to read until a further call succeeds.
+    /// * [`LockError::Unavailable`] if the backend could not be reached, or refused the read lock as a
+    ///   [second hold](Guard::keep_for). The guard is a read guard from then on, but other clients may be
+    ///   unable to read until a further call succeeds.
     ///
     /// # Cancel safety
     ///
