@@ -24,6 +24,7 @@ pub mod logs;
 pub mod long_queue;
 #[cfg(feature = "mysql")]
 pub mod mysql;
+pub mod postgres;
 pub mod progress;
 pub mod proxy;
 pub mod redlock;

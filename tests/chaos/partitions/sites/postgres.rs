@@ -1,7 +1,7 @@
 //! PostgreSQL with a synchronous standby.
 
+use support::postgres;
 use support::server::data_dir;
-use support::service::postgres_command;
 use tokio_postgres::{Error, NoTls};
 
 use super::sql::Database;
@@ -50,7 +50,7 @@ impl Database for Postgres {
 async fn start(host: Host, primary: Option<Host>) -> Process {
     let dir = data_dir();
     let primary = primary.map(|primary| (primary.address(), PORT).into());
-    let mut command = postgres_command(dir.path(), PORT, primary);
+    let mut command = postgres::command(dir.path(), PORT, primary);
     let rules = "host all all 127.0.0.0/8 trust\nhost replication all 127.0.0.0/8 trust\n";
     std::fs::write(dir.path().join("pg_hba.conf"), rules).expect("write the configuration");
     command.args(["-h", &host.address().to_string()]);
