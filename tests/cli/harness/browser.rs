@@ -6,8 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::Context;
 use serde_json::{Value, json};
 use support::http;
-use support::server::free_port;
+use support::server::{data_dir, free_port};
 use support::time::within;
+use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::sleep;
 
@@ -20,6 +21,16 @@ const DOUBLE_TAP: Duration = Duration::from_millis(500);
 /// A page can take several polls of many locks to show something.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The last two halve the CPU time of a start. They leave out the emulated GPU, the pages of the
+/// address bar, and a spare process.
+const CHROMIUM_ARGUMENTS: [&str; 5] = [
+    "--headless=new",
+    "--no-sandbox",
+    "--window-size=1440,900",
+    "--disable-gpu",
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess",
+];
+
 /// A position in the viewport, in CSS pixels.
 #[derive(Clone, Copy, serde::Deserialize, serde::Serialize)]
 pub struct Point {
@@ -31,14 +42,20 @@ pub struct Browser {
     driver: Running,
     port: u16,
     session_path: String,
+    /// Has the profile, which a killed driver leaves behind.
+    _files: TempDir,
 }
 
 impl Browser {
     pub async fn open(url: &str) -> Result<Self> {
         // With `--port=0`, chromedriver picks a free IPv6 port and exits if it is in use on IPv4.
         let port = free_port();
+        let files = data_dir();
         let mut command = Command::new("chromedriver");
-        command.arg(format!("--port={port}")).stderr(Stdio::null());
+        command
+            .arg(format!("--port={port}"))
+            .env("TMPDIR", files.path())
+            .stderr(Stdio::null());
         let mut driver = Running::start(&mut command).await?;
         while !driver.line.contains("started successfully") {
             let last = driver.line.clone();
@@ -51,9 +68,9 @@ impl Browser {
             driver,
             port,
             session_path: "/session".to_owned(),
+            _files: files,
         };
-        let options =
-            json!({ "args": ["--headless=new", "--no-sandbox", "--window-size=1440,900"] });
+        let options = json!({ "args": CHROMIUM_ARGUMENTS });
         let request =
             json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": options } } });
         let session = browser.call("POST", "", request).await?;
