@@ -92,22 +92,23 @@ async fn ls_gives_up_on_the_locks_that_do_not_match() -> Result {
 #[ignore = "needs Redis"]
 async fn ls_finds_a_deadlock_however_long_the_scan_takes() -> Result {
     let fixture = Fixture::new().await?;
+    // A scan then needs 60 round trips, or at least 12 s. This comes first, because it can block the
+    // server for longer than a lease.
+    let fill = "for key = 1, 60000 do redis.call('SET', key, '') end return 0";
+    fixture.server.connection().ok(&["EVAL", fill, "0"]);
     let _runs = fixture.start_deadlock().await?;
     for name in ["order:7", "stock:9"] {
         wait_for_waiters(&fixture.client, name, 1).await;
     }
-    // A scan then needs 60 round trips, or at least 12 s.
-    let fill = "for key = 1, 60000 do redis.call('SET', key, '') end return 0";
-    fixture.server.connection().ok(&["EVAL", fill, "0"]);
     let proxy = Proxy::to(fixture.server.port());
     proxy.delay(100 * MILLI);
 
     let mut ls = fixture.command(&format!("ls order:7 --url {}", proxy.url()));
     let output = within(Duration::from_secs(120), ls.output()).await?;
-    let listing = String::from_utf8(output.stdout)?;
+    let listing = str::from_utf8(&output.stdout)?;
     assert!(
         listing.contains(r#"holds "stock:9" and waits for "order:7""#),
-        "{listing}"
+        "{output:?}"
     );
     Ok(())
 }
