@@ -102,6 +102,45 @@ async fn remote_server_has_one_full_wait_and_then_brief_ones() -> Result {
     Ok(())
 }
 
+/// A test suite may flush a new server at intervals shorter than a full wait.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn flushes_do_not_keep_repeating_the_full_wait() -> Result {
+    let server = Server::start_with(&["--bind", "127.0.0.1", "127.0.0.2"]);
+    let started_at = Instant::now();
+    let client = Client::connect(format!("redis://127.0.0.2:{}", server.port())).lazy()?;
+    with_timeout("a brief wait", async {
+        while epoch_field(&server, "lockwright", "wait").is_none_or(|wait| wait == "full") {
+            command(&server, "FLUSHDB");
+            drop(client.lock("a").timeout(SECOND).await);
+        }
+    })
+    .await;
+    assert!(started_at.elapsed() >= FULL_WAIT);
+    wait_for_gate(&client).await
+}
+
+/// The first client never finds the epoch's key missing, because a newcomer has replaced it by then.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn flushes_before_each_new_client_do_not_keep_repeating_the_full_wait() -> Result {
+    let server = Server::start_with(&["--bind", "127.0.0.1", "127.0.0.2"]);
+    let url = format!("redis://127.0.0.2:{}", server.port());
+    let mut clients = Vec::new();
+    with_timeout("a brief wait", async {
+        while epoch_field(&server, "lockwright", "wait").is_none_or(|wait| wait == "full") {
+            command(&server, "FLUSHDB");
+            let newcomer = Client::connect(&url).lazy().expect("a valid URL");
+            drop(newcomer.lock("a").timeout(SECOND).await);
+            clients.push(newcomer);
+        }
+    })
+    .await;
+    wait_for_gate(&clients[0]).await
+}
+
 /// Clients that each live for less than the wait would otherwise never get a lock.
 #[tokio::test]
 #[ignore = "needs Redis"]

@@ -135,6 +135,29 @@ async fn flush_waits_for_a_distant_holder_and_no_longer() {
     guard.unlock().await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn flushes_after_a_restart_neither_cut_the_wait_short_nor_keep_it_going() {
+    for interval in [700, 1500, 3400].map(|it| it * MILLI) {
+        let site = Site::new();
+        let guard = lock(&site.holder, Kind::Exclusive, "a").await.unwrap();
+        // The rival notices each flush when it renews this.
+        let _other = lock(&site.rival, Kind::Exclusive, "b").lease(3 * SECOND).await.unwrap();
+        let flushes = async {
+            for _ in 0..20 {
+                sleep(interval).await;
+                site.node.flush();
+            }
+        };
+        let rival = async {
+            sleep(50 * MILLI).await;
+            assert!(timeout(3 * GATE, site.is_busy(Kind::Exclusive, "a")).await.unwrap());
+        };
+        tokio::join!(biased; site.restart(Keys::new(), GATE - 100 * MILLI), flushes, rival);
+        assert!(site.is_busy(Kind::Exclusive, "a").await);
+        guard.unlock().await.unwrap();
+    }
+}
+
 /// Its task is not polled during the recovery, so the hold is not reclaimed.
 #[tokio::test(start_paused = true)]
 async fn grant_from_before_a_loss_is_requested_again() {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::SECOND;
 use crate::gate::{Access, Epoch, Gate, Status, Step};
 use crate::protocol::timing::GATE;
 use crate::protocol::{BackendError, LossKind};
+use crate::{MILLI, SECOND};
 
 fn status(began: i64, closed_for: Option<Duration>) -> Status {
     let key = "key".into();
@@ -161,4 +161,17 @@ fn closed_gate_is_a_delay_until_it_lasts_too_long_or_the_server_fails() {
     assert!(!gate.error(now + 4 * GATE).is_recovering());
     gate.on_failure(BackendError::transient("loading"));
     assert!(!gate.error(now).is_recovering());
+}
+
+#[test]
+fn full_wait_counts_through_flushes_but_not_through_sockets() {
+    let (mut gate, start) = (open_gate(), Instant::now());
+    gate.on_missing(start);
+    gate.on_missing(start + SECOND);
+    gate.on_status(status(2, Some(GATE)), start + SECOND);
+    assert!(!gate.has_been_closed_for_full_wait(start + GATE - MILLI));
+    assert!(gate.has_been_closed_for_full_wait(start + GATE));
+    gate.on_disconnected();
+    gate.on_missing(start + 2 * SECOND);
+    assert!(!gate.has_been_closed_for_full_wait(start + GATE));
 }

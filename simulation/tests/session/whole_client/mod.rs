@@ -220,6 +220,13 @@ fn receipt_confirms_a_write_at_a_closed_gate() {
     check_programs(seed..seed + 1, generate_losses);
 }
 
+/// Six flushes follow a restart, each within the wait for the previous loss.
+#[test]
+fn acquire_outlasts_the_flushes_of_a_new_server() {
+    let seed = 3_180_798_768_839;
+    check_programs(seed..seed + 1, generate_losses);
+}
+
 #[test]
 fn lender_reclaims_beside_its_borrowers_loan() {
     check_programs(903_107..903_108, generate_losses);

@@ -236,6 +236,11 @@ impl Gate {
         matches!(self.phase, Phase::Closed { .. })
     }
 
+    /// Counts only the time on this socket, through any number of epochs.
+    pub fn has_been_closed_for_full_wait(&self, now: Instant) -> bool {
+        matches!(self.phase, Phase::Closed { since } if now >= since + GATE)
+    }
+
     pub fn has_failure(&self) -> bool {
         self.failure.is_some()
     }

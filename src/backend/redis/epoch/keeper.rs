@@ -204,6 +204,9 @@ impl Keeper {
         }
         loop {
             let Answer { key, lines } = self.ask(server, begin).await?;
+            if self.has_served_full_wait(&lines) {
+                server.load_script(&has_waited).await;
+            }
             if lines == ["missing"] {
                 self.update(|gate| gate.on_missing(Instant::now()));
                 begin = match identity.is_local || server.has_script(&has_waited).await {
@@ -215,11 +218,17 @@ impl Keeper {
             if needs_marker {
                 server.load_script(&has_begun).await;
             }
-            if lines.first().is_some_and(|state| state == "settled") {
-                server.load_script(&has_waited).await;
-            }
             return parse_status(key, &lines)
                 .ok_or_else(|| codec::unexpected_reply(&lines.join(" ")));
+        }
+    }
+
+    fn has_served_full_wait(&self, reply: &[String]) -> bool {
+        match reply.first().map(String::as_str) {
+            Some("settled") => true,
+            // The server never replies `settled` if each epoch is flushed within its wait.
+            Some("missing" | "closed") => self.gate().has_been_closed_for_full_wait(Instant::now()),
+            _ => false,
         }
     }
 

@@ -19,8 +19,8 @@
 //! A brief wait lasts a quarter of a second, and until every connected client has reclaimed. It is
 //! enough where no holder can still be waiting for a former server:
 //!
-//! * The server has a *marker*: a script that clients load once it has served a full wait. A flush
-//!   leaves it, so this is a flush or a new namespace.
+//! * The server has a *marker*: a script that clients load once it has served a full wait, even one
+//!   that flushes have interrupted. A flush leaves it, so this is a flush or a new namespace.
 //! * The server is on this machine, and was not promoted. Its predecessor's sockets have closed, and
 //!   those clients reconnect at once. The first of them makes the wait a full one.
 //!
